@@ -8,6 +8,7 @@ use crate::imports::paths_named;
 use crate::source::{end_of_item, is_test_file, product_code_of, words};
 
 const LIBRARY: &str = "src/node";
+const SERVER: &str = "src/server/vault";
 const ADAPTER: &str = "src/cluster/node";
 
 const FIELDS_MAX: usize = 12;
@@ -99,7 +100,7 @@ fn cycles(all: &[TextFile], root: &str) -> Vec<String> {
 }
 
 /// The structs with too many fields, or too many methods of their own.
-fn large_structs(all: &[TextFile]) -> Vec<String> {
+fn large_structs(all: &[TextFile], is_checked: impl Fn(&str) -> bool) -> Vec<String> {
     let (mut methods, mut found) = (BTreeMap::<String, usize>::new(), Vec::new());
     for code in all.iter().map(|file| product_code_of(&file.text)) {
         for (at, word) in code
@@ -113,7 +114,7 @@ fn large_structs(all: &[TextFile]) -> Vec<String> {
             let Some((_, name)) = words(named.map_or(head, |it| it.1)).next() else {
                 continue;
             };
-            if RELEASED.contains(&name) || head.contains(" for ") {
+            if !is_checked(name) || head.contains(" for ") {
                 continue;
             }
             if is_impl {
@@ -150,8 +151,42 @@ fn no_modules_import_each_other() {
 #[test]
 fn no_struct_owns_too_much() {
     for folder in [LIBRARY, ADAPTER] {
-        assert_none(folder, &large_structs(&sources(folder)));
+        assert_none(
+            folder,
+            &large_structs(&sources(folder), |name| !RELEASED.contains(&name)),
+        );
     }
+    let is_owner = |name: &str| ["Seal", "Backups"].contains(&name);
+    assert_none(SERVER, &large_structs(&sources(SERVER), is_owner));
+}
+
+#[test]
+fn storage_traits_have_no_defaults() {
+    let mut parts = sources("src/cluster/physical");
+    parts.retain(|file| file.path == "parts.rs");
+    let code = product_code_of(&parts[0].text);
+    let traits = Vec::from_iter(code.match_indices("pub trait "));
+    assert_eq!(traits.len(), 4);
+    for (at, _) in traits {
+        let item = &code[at..end_of_item(&code, at)];
+        assert_eq!(item.matches('{').count(), 1, "a default method in {item}");
+    }
+}
+
+#[test]
+fn server_asks_storage_for_a_part_and_not_for_its_role() {
+    // These files have released functions that take a `Backend`.
+    let released = ["mod.rs", "seal/migration.rs"];
+    let mut all = sources(SERVER);
+    all.retain(|file| !released.contains(&file.path.as_str()));
+    let names_role = |file: &&TextFile| {
+        let code = product_code_of(&file.text);
+        ["RaftRole", "raft_role", "physical::Backend"]
+            .iter()
+            .any(|name| code.contains(name))
+    };
+    let found = all.iter().filter(names_role).map(|file| file.path.clone());
+    assert_none("uses of the frozen interface", &Vec::from_iter(found));
 }
 
 #[test]
@@ -213,7 +248,7 @@ fn planted_violations_are_found() {
             "struct S<M: A> {{ {} }}{block}{block}",
             "a: u8,".repeat(fields)
         );
-        assert_eq!(large_structs(&[file(("a", &text))]).len(), count);
+        assert_eq!(large_structs(&[file(("a", &text))], |_| true).len(), count);
     }
     assert_eq!(
         foreign_names(&file(("a", "// The Store holds core/keyring."))).len(),

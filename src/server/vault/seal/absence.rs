@@ -9,6 +9,11 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::MutexGuard;
 
+use super::auto_unseal::may_auto_unseal;
+use super::farewell::stop_if_due;
+use super::phase::{Cause, Input};
+use super::successor::await_storage;
+use super::unseal::emergency_root_key;
 use super::{Seal, SealState};
 use crate::barrier::{STORED_ROOT_KEY_PATH, UnsealKey};
 use crate::vault::auto_seal::Seals;
@@ -53,7 +58,7 @@ impl Absence {
 /// The cause and remedy for `sys/seal-status`.
 pub(super) fn warning(state: &SealState, is_sealed: bool) -> Option<String> {
     match state.absence.seal() {
-        Some(_) if state.is_catching_up => Some(CATCHING_UP.to_owned()),
+        Some(_) if state.phase.is_catching_up() => Some(CATCHING_UP.to_owned()),
         Some(seal) if seal.is_auto() => Some(format!(
             "the cluster's keys changed while this node was away. It returns when its {} seal can \
              decrypt them: check the key service and the seal stanza, and restart the node if an \
@@ -121,11 +126,15 @@ async fn refresh(seal: &Seal, hints: Vec<String>) -> bool {
         let known = state.absence.notice.as_ref();
         let has_newer_key =
             |known: &KeyNotice| known.index < notice.index && !known.has_key_of(&notice);
-        if is_joining || state.is_catching_up && !(is_news && known.is_some_and(has_newer_key)) {
+        if is_joining
+            || state.phase.is_catching_up() && !(is_news && known.is_some_and(has_newer_key))
+        {
             return true;
         }
         state.absence.notice = is_news.then_some(notice);
-        std::mem::take(&mut state.is_catching_up)
+        let was_catching_up = state.phase.is_catching_up();
+        state.apply(Input::KeyRetired);
+        was_catching_up
     };
     if is_key_retired {
         // The key that this node is catching up with no longer gets it the peer keyring.
@@ -150,20 +159,22 @@ async fn act_on_notice(seal: &Seal) -> Result<()> {
     let guard = seal.transition.lock().await;
     let is_unchanged = match (seal.storage.keys(), held) {
         (Some(now), Some(held)) => Arc::ptr_eq(&now, &held) && may_be_outdated(seal),
-        (None, None) => seal.may_auto_unseal(),
+        (None, None) => may_auto_unseal(seal),
         _ => false,
     };
     if !is_unchanged {
         return Ok(());
     }
-    seal.close_barrier();
+    // An auto seal that the cluster has left would open the outdated storage again.
+    seal.close_barrier(match key {
+        Some(_) => Cause::Start,
+        None => Cause::Request,
+    });
     let index = notice.index;
     lock(&seal.state).absence.notice = Some(notice);
     if let Some(key) = key {
         return catch_up(seal, guard, key, index).await;
     }
-    // An auto seal that the cluster has left would open the outdated storage again.
-    lock(&seal.auto_seal).is_sealed_on_request = true;
     seal.backend.stop().await;
     Ok(())
 }
@@ -186,7 +197,7 @@ async fn unwrap_current_key(
     let Some((wrapper, wrapped)) = wrapper.zip(notice.wrapped_key.as_ref()) else {
         return Ok(None);
     };
-    if is_sealed && !seal.may_auto_unseal() {
+    if is_sealed && !may_auto_unseal(seal) {
         return Ok(None);
     }
     let local = seal.backend.local();
@@ -205,9 +216,9 @@ pub(super) async fn catch_up(
     index: u64,
 ) -> Result<()> {
     tracing::info!("the cluster's keys changed while this node was away: catching up");
-    seal.stop_if_due().await;
+    stop_if_due(seal).await;
     seal.backend.stop().await;
-    seal.await_storage(guard, key, Some(index)).await
+    await_storage(seal, guard, key, Some(index)).await
 }
 
 /// Before the first key share, so that the current shares work right after a start.
@@ -217,7 +228,7 @@ pub(super) async fn refresh_for_unseal(seal: &Seal) {
     }
     {
         let mut state = lock(&seal.state);
-        let has_shares = state.has_shares();
+        let has_shares = state.phase.has_shares();
         let last = &mut state.absence.requested_for_unseal;
         if has_shares || last.is_some_and(|last| last.elapsed() < UNSEAL_REQUESTS_APART) {
             return;
@@ -237,7 +248,7 @@ pub(super) enum Opens {
 
 pub(super) async fn opens(seal: &Seal, key: &UnsealKey) -> Opens {
     let local = seal.backend.local();
-    if matches!(seal.emergency_root_key(&*local, key).await, Ok(Some(_))) {
+    if matches!(emergency_root_key(seal, &*local, key).await, Ok(Some(_))) {
         return Opens::Own;
     }
     let opens_own = match seal.seals().unwrap_recovery_key(local.as_ref()).await {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
 use super::Seal;
+use super::phase::{Cause, Input};
 use super::root_key::rotated;
 use crate::barrier::STORED_ROOT_KEY_PATH;
 use crate::logical::bad;
@@ -27,8 +28,6 @@ const POLL: Duration = Duration::from_millis(250);
 /// How often an unsealed node checks the key service while nothing changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 
-const MIGRATION_PENDING: &str = "a seal migration is pending: run `operator unseal -migrate`";
-
 /// The part of `sys/seal-status` that describes auto-unseal.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
@@ -46,12 +45,6 @@ pub(super) struct AutoSealState {
     seals: Seals,
     /// How often the credentials of `seals` were replaced.
     reloads: u64,
-    /// After `sys/seal` the node waits for recovery keys or a restart.
-    pub(super) is_sealed_on_request: bool,
-    /// The node was unsealed with `-migrate`.
-    pub(super) may_migrate: bool,
-    /// Recovery keys opened the node, and no configured seal has opened its storage since.
-    pub(super) is_emergency: bool,
     /// Only the disabled seal opens storage. Tells two seals of one type apart.
     needs_disabled_seal: bool,
     pub(super) warning: Option<String>,
@@ -89,7 +82,7 @@ impl Default for Renewal {
 impl Renewal {
     /// `slot` is the seal's position in [`Seals::iter`].
     async fn step(&mut self, owner: &Seal, slot: usize) -> Result<()> {
-        let reloads = owner.reloads();
+        let reloads = reloads(owner);
         let fresh = Self {
             reloads,
             ..Self::default()
@@ -133,7 +126,7 @@ impl Seal {
         }
         let task = ("auto-unseal", When::Always, Wake::Every(interval));
         tasks.spawn(task, self, |seal, state| {
-            Box::pin(seal.maintain_if_due(state))
+            Box::pin(maintain_if_due(seal, state))
         });
     }
 
@@ -155,47 +148,13 @@ impl Seal {
         }
     }
 
-    fn reloads(&self) -> u64 {
-        lock(&self.auto_seal).reloads
-    }
-
-    async fn maintain_if_due(
-        &self,
-        (backoff, last): &mut (Backoff, Option<(Inputs, Instant)>),
-    ) -> Result<()> {
-        let stored = self.backend.local().value(STORED_ROOT_KEY_PATH).await?;
-        let stored = stored.zip(SealConfig::read(&*self.backend.local()).await?);
-        let opened_at = self.storage.keys().map(|held| held.since);
-        let inputs = (
-            stored,
-            opened_at,
-            self.storage.is_active(),
-            self.may_auto_unseal(),
-            self.reloads(),
-        );
-        if last
-            .as_ref()
-            .is_none_or(|(known, due)| *known != inputs || *due <= Instant::now())
-        {
-            let is_done = self.maintain_seal().await;
-            let pause = if is_done {
-                *backoff = Backoff::default();
-                CHECK_INTERVAL
-            } else {
-                backoff.next()
-            };
-            *last = Some((inputs, Instant::now() + pause));
-        }
-        Ok(())
-    }
-
     pub(crate) fn seals(&self) -> Seals {
         lock(&self.auto_seal).seals.clone()
     }
 
     /// Never contacts the key service.
     pub(crate) async fn auto_seal_status(&self) -> AutoSealStatus {
-        let migration = self.is_migration_pending().await;
+        let migration = is_migration_pending(self).await;
         let state = lock(&self.auto_seal);
         AutoSealStatus {
             recovery_seal: state.seals.current.is_some(),
@@ -204,69 +163,11 @@ impl Seal {
         }
     }
 
-    /// Whether the operator asked to leave a seal that no longer opens storage.
-    fn leaves_lost_seal(&self) -> bool {
-        let state = lock(&self.auto_seal);
-        state.is_emergency && state.may_migrate
-    }
-
-    async fn is_migration_pending(&self) -> bool {
-        let seals = self.seals();
-        if self.leaves_lost_seal() {
-            return true;
-        }
-        if seals.is_empty() {
-            return false;
-        }
-        match self.last_known.seal_config(&*self.backend).await {
-            Ok(Some(stored)) if !stored.is_auto() => seals.current.is_some(),
-            Ok(Some(stored)) if stored.kind == seals.kind() => {
-                lock(&self.auto_seal).needs_disabled_seal
-            }
-            Ok(Some(stored)) => seals.disabled.is_some_and(|seal| seal.kind == stored.kind),
-            _ => false,
-        }
-    }
-
-    /// Checks the `migrate` field of `sys/unseal`. It stays acceptable after the
-    /// migration, so that one procedure works whether or not a crash interrupted it.
-    pub(super) async fn check_migrate_option(&self, migrate: bool) -> Result<()> {
-        if migrate && self.seals().is_empty() {
-            return bad("can't perform a seal migration, no migration seal found");
-        }
-        // The cluster may have completed the migration while this node was away.
-        let current = lock(&self.state).absence.seal().map(SealConfig::is_auto);
-        let is_over = current == Some(false) && self.seals().current.is_none();
-        let is_sealed = self.storage.is_sealed();
-        if !migrate && !is_over && is_sealed && self.is_migration_pending().await {
-            return bad("migrate option not provided and seal migration is pending");
-        }
-        Ok(())
-    }
-
     /// The auto seal that protects storage, which is the old one until a migration
     /// commits; `None` for Shamir.
     pub(crate) async fn seal_in_use(&self, session: &Session) -> Result<Option<Wrapper>> {
-        let unwrapped = self.unwrap_or_advise(session.reader.as_ref()).await?;
+        let unwrapped = unwrap_or_advise(self, session.reader.as_ref()).await?;
         Ok(unwrapped.map(|unwrapped| unwrapped.seal))
-    }
-
-    /// Unwraps the root key. An error names emergency unseal, if that is a way out.
-    pub(super) async fn unwrap_or_advise(&self, reader: &dyn Reader) -> Result<Option<Unwrapped>> {
-        let seals = self.seals();
-        let mut error = match seals.unwrap_root_key(reader).await {
-            Err(error) => error,
-            unwrapped => return unwrapped,
-        };
-        // An unsealed node lacks the stanza because the cluster has just migrated to that seal.
-        let lacks_stanza = |stored: SealConfig| !seals.has(&stored.kind);
-        if self.storage.is_sealed() && SealConfig::read(reader).await?.is_some_and(lacks_stanza) {
-            error = VaultError::Internal(format!("{error}. {IF_LEAVING_SEAL}"));
-        }
-        if reader.value(EMERGENCY_KEY).await?.is_some() {
-            error = VaultError::Internal(format!("{error}. {IF_KEY_IS_LOST}"));
-        }
-        Err(error)
     }
 
     /// The seal for archives of the storage in `session`.
@@ -285,134 +186,226 @@ impl Seal {
             Err(error) => fallback.map(ArchiveSeal::Shamir).ok_or(error),
         }
     }
+}
 
-    /// Unseals, migrates or rewraps as needed. Reports a failure in the log and in
-    /// `sys/seal-status`, and returns whether it succeeded.
-    pub(crate) async fn maintain_seal(&self) -> bool {
-        let _turn = self.auto_seal_turn.lock().await;
-        let is_sealed = self.storage.is_sealed();
-        let (action, result) = if is_sealed {
-            ("auto-unseal", self.auto_unseal().await)
+fn reloads(seal: &Seal) -> u64 {
+    lock(&seal.auto_seal).reloads
+}
+
+async fn maintain_if_due(
+    seal: &Seal,
+    (backoff, last): &mut (Backoff, Option<(Inputs, Instant)>),
+) -> Result<()> {
+    let stored = seal.backend.local().value(STORED_ROOT_KEY_PATH).await?;
+    let stored = stored.zip(SealConfig::read(&*seal.backend.local()).await?);
+    let opened_at = seal.storage.keys().map(|held| held.since);
+    let inputs = (
+        stored,
+        opened_at,
+        seal.storage.is_active(),
+        may_auto_unseal(seal),
+        reloads(seal),
+    );
+    if last
+        .as_ref()
+        .is_none_or(|(known, due)| *known != inputs || *due <= Instant::now())
+    {
+        let is_done = maintain_seal(seal).await;
+        let pause = if is_done {
+            *backoff = Backoff::default();
+            CHECK_INTERVAL
         } else {
-            ("seal maintenance", self.update_stored_seal().await)
+            backoff.next()
         };
-        let warning = result
-            .as_ref()
-            .err()
-            .map(|error| format!("{action} failed, will retry: {error}"));
-        if let Some(warning) = &warning {
-            tracing::warn!("{warning}");
-        }
-        lock(&self.auto_seal).warning = warning;
-        result.is_ok()
+        *last = Some((inputs, Instant::now() + pause));
     }
+    Ok(())
+}
 
-    pub(crate) fn may_auto_unseal(&self) -> bool {
-        let is_busy = self.is_awaiting_storage() || lock(&self.state).successor.is_some();
-        !is_busy && !self.storage.is_removed() && !lock(&self.auto_seal).is_sealed_on_request
-    }
+/// Whether the operator asked to leave a seal that no longer opens storage.
+fn leaves_lost_seal(seal: &Seal) -> bool {
+    let intent = lock(&seal.state).phase.opened_with();
+    intent.is_emergency && intent.may_migrate
+}
 
-    async fn unwrap_and_note(&self, reader: &dyn Reader) -> Result<Option<Unwrapped>> {
-        let unwrapped = self.unwrap_or_advise(reader).await?;
-        let mut state = lock(&self.auto_seal);
-        state.needs_disabled_seal = unwrapped.as_ref().is_some_and(|it| it.is_disabled);
-        state.is_emergency = false;
-        Ok(unwrapped)
+async fn is_migration_pending(owner: &Seal) -> bool {
+    let seals = owner.seals();
+    if leaves_lost_seal(owner) {
+        return true;
     }
+    if seals.is_empty() {
+        return false;
+    }
+    match owner.last_known.seal_config(&*owner.backend).await {
+        Ok(Some(stored)) if !stored.is_auto() => seals.current.is_some(),
+        Ok(Some(stored)) if stored.kind == seals.kind() => {
+            lock(&owner.auto_seal).needs_disabled_seal
+        }
+        Ok(Some(stored)) => seals.disabled.is_some_and(|seal| seal.kind == stored.kind),
+        _ => false,
+    }
+}
 
-    async fn auto_unseal(&self) -> Result<()> {
-        if !self.may_auto_unseal() {
-            return Ok(());
-        }
-        let local = self.backend.local();
-        let unwrapped = self.unwrap_and_note(local.as_ref()).await?;
-        if self.is_migration_pending().await {
-            lock(&self.state).cause = Some(MIGRATION_PENDING);
-            return Ok(());
-        }
-        let Some(unwrapped) = unwrapped else {
-            return Ok(());
-        };
-        let recovery_key = unwrapped.recovery_key(local.as_ref()).await?;
-        drop(local);
-        let _guard = self.transition.lock().await;
-        if self.storage.is_sealed() && self.may_auto_unseal() {
-            lock(&self.state).wants_emergency = false;
-            self.open(recovery_key).await?;
-            lock(&self.state).progress = None;
-        }
-        Ok(())
+/// Checks the `migrate` field of `sys/unseal`. It stays acceptable after the
+/// migration, so that one procedure works whether or not a crash interrupted it.
+pub(super) async fn check_migrate_option(seal: &Seal, migrate: bool) -> Result<()> {
+    if migrate && seal.seals().is_empty() {
+        return bad("can't perform a seal migration, no migration seal found");
     }
+    // The cluster may have completed the migration while this node was away.
+    let current = lock(&seal.state).absence.seal().map(SealConfig::is_auto);
+    let is_over = current == Some(false) && seal.seals().current.is_none();
+    let is_sealed = seal.storage.is_sealed();
+    if !migrate && !is_over && is_sealed && is_migration_pending(seal).await {
+        return bad("migrate option not provided and seal migration is pending");
+    }
+    Ok(())
+}
 
-    async fn update_stored_seal(&self) -> Result<()> {
-        if (self.seals().is_empty() && !self.leaves_lost_seal()) || !self.storage.is_active() {
-            // Warns if this node could not unseal after a restart.
-            return self
-                .unwrap_and_note(self.backend.local().as_ref())
-                .await
-                .map(drop);
-        }
-        let session = self.storage.session().await?;
-        let unwrapped = match self.unwrap_and_note(session.reader.as_ref()).await {
-            Err(_) if self.leaves_lost_seal() => None,
-            unwrapped => unwrapped?,
-        };
-        if self.is_migration_pending().await {
-            return self.migrate_seal(&session).await;
-        }
-        match unwrapped {
-            Some(unwrapped) => self.rewrap(&session, &unwrapped.seal).await,
-            None => Ok(()),
-        }
+/// Unwraps the root key. An error names emergency unseal, if that is a way out.
+pub(super) async fn unwrap_or_advise(
+    seal: &Seal,
+    reader: &dyn Reader,
+) -> Result<Option<Unwrapped>> {
+    let seals = seal.seals();
+    let mut error = match seals.unwrap_root_key(reader).await {
+        Err(error) => error,
+        unwrapped => return unwrapped,
+    };
+    // An unsealed node lacks the stanza because the cluster has just migrated to that seal.
+    let lacks_stanza = |stored: SealConfig| !seals.has(&stored.kind);
+    if seal.storage.is_sealed() && SealConfig::read(reader).await?.is_some_and(lacks_stanza) {
+        error = VaultError::Internal(format!("{error}. {IF_LEAVING_SEAL}"));
     }
+    if reader.value(EMERGENCY_KEY).await?.is_some() {
+        error = VaultError::Internal(format!("{error}. {IF_KEY_IS_LOST}"));
+    }
+    Err(error)
+}
 
-    /// One transaction replaces every seal entry, so a crash leaves one seal or the other.
-    async fn migrate_seal(&self, session: &Session) -> Result<()> {
-        if !lock(&self.auto_seal).may_migrate {
-            return bad("a seal migration is pending: restart and unseal this node with -migrate");
-        }
-        self.storage.require_upgraded_cluster("seal migration")?;
-        let (seals, held) = (self.seals(), &session.unsealed);
-        let shares = stored_seal_config(session).await?;
-        let batch = rotated(session, seals.current.as_ref(), &held.unseal_key, &shares).await?;
-        self.commit_seal(batch).await?;
-        lock(&self.auto_seal).needs_disabled_seal = false;
-        lock(&self.auto_seal).is_emergency = false;
-        tracing::info!(
-            from = shares.kind,
-            to = seals.kind(),
-            "seal migration complete"
-        );
-        Ok(())
-    }
+async fn unwrap_and_note(seal: &Seal, reader: &dyn Reader) -> Result<Option<Unwrapped>> {
+    let unwrapped = unwrap_or_advise(seal, reader).await?;
+    lock(&seal.auto_seal).needs_disabled_seal = unwrapped.as_ref().is_some_and(|it| it.is_disabled);
+    seal.apply(Input::SealWorks);
+    Ok(unwrapped)
+}
 
-    /// Moves the stored keys to the latest version of the wrapping key.
-    async fn rewrap(&self, session: &Session, seal: &Wrapper) -> Result<()> {
-        let held = &session.unsealed;
-        let stored = session.stored(STORED_ROOT_KEY_PATH).await?;
-        let copy = copied_recovery_key(session.reader.as_ref(), &held.barrier).await?;
-        if copy.is_some()
-            && seal
-                .is_latest(stored.as_deref().unwrap_or_default())
-                .await?
-        {
-            return Ok(());
-        }
-        let mut batch = session.batch();
-        batch.expect(STORED_ROOT_KEY_PATH, stored.as_deref());
-        let root_key = held.barrier.keyring().root_key();
-        put_wrapped_keys(seal, &mut batch, root_key, &held.unseal_key).await?;
-        self.commit_seal(batch).await?;
-        tracing::info!("rewrapped the stored keys with the latest seal key");
-        Ok(())
+async fn auto_unseal(seal: &Seal) -> Result<()> {
+    if !may_auto_unseal(seal) {
+        return Ok(());
     }
+    let local = seal.backend.local();
+    let unwrapped = unwrap_and_note(seal, local.as_ref()).await?;
+    if is_migration_pending(seal).await {
+        seal.apply(Input::MigrationFound);
+        return Ok(());
+    }
+    let Some(unwrapped) = unwrapped else {
+        return Ok(());
+    };
+    let recovery_key = unwrapped.recovery_key(local.as_ref()).await?;
+    drop(local);
+    let _guard = seal.transition.lock().await;
+    if seal.storage.is_sealed() && may_auto_unseal(seal) {
+        seal.apply(Input::Emergency(false));
+        seal.open(recovery_key).await?;
+    }
+    Ok(())
+}
 
-    async fn commit_seal(&self, batch: Batch<'_>) -> Result<()> {
-        self.storage.refuse_during_restore()?;
-        if self.storage.commit(batch).await? == Committed::Conflict {
-            return bad("the stored keys changed during the operation");
-        }
-        self.storage.make_known().await;
-        Ok(())
+async fn update_stored_seal(seal: &Seal) -> Result<()> {
+    if (seal.seals().is_empty() && !leaves_lost_seal(seal)) || !seal.storage.is_active() {
+        // Warns if this node could not unseal after a restart.
+        return unwrap_and_note(seal, seal.backend.local().as_ref())
+            .await
+            .map(drop);
     }
+    let session = seal.storage.session().await?;
+    let unwrapped = match unwrap_and_note(seal, session.reader.as_ref()).await {
+        Err(_) if leaves_lost_seal(seal) => None,
+        unwrapped => unwrapped?,
+    };
+    if is_migration_pending(seal).await {
+        return migrate_seal(seal, &session).await;
+    }
+    match unwrapped {
+        Some(unwrapped) => rewrap(seal, &session, &unwrapped.seal).await,
+        None => Ok(()),
+    }
+}
+
+/// One transaction replaces every seal entry, so a crash leaves one seal or the other.
+async fn migrate_seal(owner: &Seal, session: &Session) -> Result<()> {
+    if !lock(&owner.state).phase.opened_with().may_migrate {
+        return bad("a seal migration is pending: restart and unseal this node with -migrate");
+    }
+    owner.storage.require_upgraded_cluster("seal migration")?;
+    let (seals, held) = (owner.seals(), &session.unsealed);
+    let shares = stored_seal_config(session).await?;
+    let batch = rotated(session, seals.current.as_ref(), &held.unseal_key, &shares).await?;
+    commit_seal(owner, batch).await?;
+    lock(&owner.auto_seal).needs_disabled_seal = false;
+    owner.apply(Input::SealWorks);
+    tracing::info!(
+        from = shares.kind,
+        to = seals.kind(),
+        "seal migration complete"
+    );
+    Ok(())
+}
+
+/// Moves the stored keys to the latest version of the wrapping key.
+async fn rewrap(owner: &Seal, session: &Session, seal: &Wrapper) -> Result<()> {
+    let held = &session.unsealed;
+    let stored = session.stored(STORED_ROOT_KEY_PATH).await?;
+    let copy = copied_recovery_key(session.reader.as_ref(), &held.barrier).await?;
+    if copy.is_some()
+        && seal
+            .is_latest(stored.as_deref().unwrap_or_default())
+            .await?
+    {
+        return Ok(());
+    }
+    let mut batch = session.batch();
+    batch.expect(STORED_ROOT_KEY_PATH, stored.as_deref());
+    let root_key = held.barrier.keyring().root_key();
+    put_wrapped_keys(seal, &mut batch, root_key, &held.unseal_key).await?;
+    commit_seal(owner, batch).await?;
+    tracing::info!("rewrapped the stored keys with the latest seal key");
+    Ok(())
+}
+
+async fn commit_seal(seal: &Seal, batch: Batch<'_>) -> Result<()> {
+    seal.storage.refuse_during_restore()?;
+    if seal.storage.commit(batch).await? == Committed::Conflict {
+        return bad("the stored keys changed during the operation");
+    }
+    seal.storage.make_known().await;
+    Ok(())
+}
+
+pub(super) fn may_auto_unseal(seal: &Seal) -> bool {
+    let is_allowed = (lock(&seal.state).phase.cause()).is_none_or(Cause::allows_auto_unseal);
+    is_allowed && !seal.is_awaiting_storage() && !seal.storage.is_removed()
+}
+
+/// Unseals, migrates or rewraps as needed. Reports a failure in the log and in
+/// `sys/seal-status`, and returns whether it succeeded.
+pub(super) async fn maintain_seal(seal: &Seal) -> bool {
+    let _turn = seal.auto_seal_turn.lock().await;
+    let is_sealed = seal.storage.is_sealed();
+    let (action, result) = if is_sealed {
+        ("auto-unseal", auto_unseal(seal).await)
+    } else {
+        ("seal maintenance", update_stored_seal(seal).await)
+    };
+    let warning = result
+        .as_ref()
+        .err()
+        .map(|error| format!("{action} failed, will retry: {error}"));
+    if let Some(warning) = &warning {
+        tracing::warn!("{warning}");
+    }
+    lock(&seal.auto_seal).warning = warning;
+    result.is_ok()
 }

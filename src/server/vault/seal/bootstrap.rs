@@ -7,6 +7,7 @@ use serde_json::json;
 use tokio::sync::MutexGuard;
 
 use super::Seal;
+use super::unseal::open_local;
 use crate::logical::bad;
 use crate::physical::PhysicalError;
 use crate::vault::members::autopilot_paths::AUTOPILOT;
@@ -19,76 +20,6 @@ use crate::vault::{Result, VaultError, internal, uuid};
 const ELECTION_PAUSE: Duration = Duration::from_millis(100);
 
 impl Seal {
-    /// Gives a single-node cluster its first peer keyring, and a new id if its entries came from an
-    /// archive or a migration. After a crash, the next unseal repeats this. A keyring in shared
-    /// storage stays unless `may_replace` is set. The caller holds the transition lock.
-    pub(crate) async fn finish_bootstrap(&self, keys: &Unsealed, may_replace: bool) -> Result<()> {
-        let elects = self.storage.is_ha_only();
-        let keyring = self.members.first_keyring(keys).await?;
-        self.backend.start(keyring.to_vec().into()).await?;
-        let deadline = Instant::now() + SERVING_WITHIN;
-        // Storage from another cluster brings its own autopilot configuration.
-        let has_policy = self.backend.local().value(AUTOPILOT).await?.is_some();
-        loop {
-            let mut batch = Batch::new(&keys.barrier);
-            batch.expect(keys.fence.0, Some(&keys.fence.1));
-            // Full storage must open too, or nobody could delete from it.
-            batch.begin_removal();
-            // A database restore may have brought back the entries that were absent.
-            if elects && !may_replace {
-                batch.expect(PEER_KEYRING, None);
-            }
-            if elects && !has_policy {
-                batch.expect(AUTOPILOT, None);
-            }
-            batch.put(PEER_KEYRING, &keyring);
-            if !has_policy {
-                self.members.put_initial_autopilot(&mut batch);
-            }
-            if !elects {
-                let info = json!({"name": keys.cluster.name, "id": uuid()});
-                batch.put(CLUSTER_INFO, info.to_string().as_bytes());
-            }
-            match self.storage.commit(batch).await {
-                // The election is still under way.
-                Err(PhysicalError::NotLeader) if Instant::now() < deadline => {
-                    tokio::time::sleep(ELECTION_PAUSE).await;
-                }
-                Ok(Committed::Conflict) => {
-                    return internal(
-                        "the stored keys changed during the bootstrap: restart and unseal this node",
-                    );
-                }
-                written => break written.map(drop)?,
-            }
-        }
-        let (opened, peer_keys) = self.open_local(keys.unseal_key.clone()).await?;
-        self.backend.set_tls_keyring(peer_keys)?;
-        self.opened(opened);
-        tracing::info!("created the raft cluster's first TLS keyring");
-        Ok(())
-    }
-
-    /// Opens storage that has no peer keyring. The caller holds the transition lock.
-    pub(crate) async fn open_without_keyring(&self, unsealed: Unsealed) -> Result<()> {
-        let is_storage = self.backend.log().is_some();
-        let own = self.backend.node_id();
-        let (_, servers) = self.backend.servers();
-        if !is_storage || servers.iter().all(|server| server.node_id == own) {
-            let finished = self.finish_bootstrap(&unsealed, false).await;
-            if finished.is_err() {
-                // The node stays sealed.
-                self.backend.stop().await;
-            }
-            return finished;
-        }
-        // The node stopped during its join, before the cluster's keyring had arrived.
-        let keys = self.members.keys_to_ask_with(&unsealed.unseal_key);
-        self.backend.start(keys).await?;
-        self.opened(unsealed);
-        Ok(())
-    }
-
     /// Whether the node may bootstrap a cluster from an archive.
     pub(crate) async fn may_found(&self) -> Result<()> {
         self.needs_no_cluster().await?;
@@ -123,4 +54,78 @@ impl Seal {
         let guard = self.transition.lock().await;
         self.needs_no_cluster().await.map(|()| guard)
     }
+}
+
+/// Gives a single-node cluster its first peer keyring, and a new id if its entries came from an
+/// archive or a migration. After a crash, the next unseal repeats this. A keyring in shared
+/// storage stays unless `may_replace` is set. The caller holds the transition lock.
+pub(super) async fn finish_bootstrap(
+    seal: &Seal,
+    keys: &Unsealed,
+    may_replace: bool,
+) -> Result<()> {
+    let elects = seal.storage.is_ha_only();
+    let keyring = seal.members.first_keyring(keys).await?;
+    seal.backend.start(keyring.to_vec().into()).await?;
+    let deadline = Instant::now() + SERVING_WITHIN;
+    // Storage from another cluster brings its own autopilot configuration.
+    let has_policy = seal.backend.local().value(AUTOPILOT).await?.is_some();
+    loop {
+        let mut batch = Batch::new(&keys.barrier);
+        batch.expect(keys.fence.0, Some(&keys.fence.1));
+        // Full storage must open too, or nobody could delete from it.
+        batch.begin_removal();
+        // A database restore may have brought back the entries that were absent.
+        if elects && !may_replace {
+            batch.expect(PEER_KEYRING, None);
+        }
+        if elects && !has_policy {
+            batch.expect(AUTOPILOT, None);
+        }
+        batch.put(PEER_KEYRING, &keyring);
+        if !has_policy {
+            seal.members.put_initial_autopilot(&mut batch);
+        }
+        if !elects {
+            let info = json!({"name": keys.cluster.name, "id": uuid()});
+            batch.put(CLUSTER_INFO, info.to_string().as_bytes());
+        }
+        match seal.storage.commit(batch).await {
+            // The election is still under way.
+            Err(PhysicalError::NotLeader) if Instant::now() < deadline => {
+                tokio::time::sleep(ELECTION_PAUSE).await;
+            }
+            Ok(Committed::Conflict) => {
+                return internal(
+                    "the stored keys changed during the bootstrap: restart and unseal this node",
+                );
+            }
+            written => break written.map(drop)?,
+        }
+    }
+    let (opened, peer_keys) = open_local(seal, keys.unseal_key.clone()).await?;
+    seal.backend.set_tls_keyring(peer_keys)?;
+    seal.opened(opened);
+    tracing::info!("created the raft cluster's first TLS keyring");
+    Ok(())
+}
+
+/// Opens storage that has no peer keyring. The caller holds the transition lock.
+pub(crate) async fn open_without_keyring(seal: &Seal, unsealed: Unsealed) -> Result<()> {
+    let is_storage = seal.backend.log().is_some();
+    let own = seal.backend.node_id();
+    let (_, servers) = seal.backend.servers();
+    if !is_storage || servers.iter().all(|server| server.node_id == own) {
+        let finished = finish_bootstrap(seal, &unsealed, false).await;
+        if finished.is_err() {
+            // The node stays sealed.
+            seal.backend.stop().await;
+        }
+        return finished;
+    }
+    // The node stopped during its join, before the cluster's keyring had arrived.
+    let keys = seal.members.keys_to_ask_with(&unsealed.unseal_key);
+    seal.backend.start(keys).await?;
+    seal.opened(unsealed);
+    Ok(())
 }

@@ -132,16 +132,14 @@ impl GivenShare {
     }
 }
 
-impl Seal {
-    /// Locks the consents to start an operation. Fails with `Standby` unless this node is active,
-    /// so that a later step-down is certain to clear the operation.
-    pub(crate) fn consents_to_begin(&self) -> Result<MutexGuard<'_, Consents>> {
-        self.storage.observe();
-        let consents = lock(&self.consents);
-        match self.storage.is_active() {
-            true => Ok(consents),
-            false => Err(VaultError::Standby),
-        }
+/// Locks the consents to start an operation. Fails with `Standby` unless this node is active,
+/// so that a later step-down is certain to clear the operation.
+pub(super) fn consents_to_begin(seal: &Seal) -> Result<MutexGuard<'_, Consents>> {
+    seal.storage.observe();
+    let consents = lock(&seal.consents);
+    match seal.storage.is_active() {
+        true => Ok(consents),
+        false => Err(VaultError::Standby),
     }
 }
 

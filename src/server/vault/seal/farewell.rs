@@ -4,11 +4,12 @@
 //! Otherwise they wait for a quorum forever, because the rest use new peer keys after the next
 //! unseal. The leader knows which members lag and needs a quorum, so the followers stay with it.
 
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::Seal;
+use super::phase::Input;
 use crate::physical::RaftStatus;
+use crate::vault::lock;
 
 /// How long every member must have had all entries, so that it learns that the last is committed.
 const KNOWN_AFTER: Duration = Duration::from_millis(1500);
@@ -21,33 +22,31 @@ const LED_MILLISECONDS_MAX: u64 = 2500;
 
 const FAREWELL_POLL: Duration = Duration::from_millis(100);
 
-impl Seal {
-    /// Stops Raft in the background, once the entry that replaced storage has reached the others.
-    pub(crate) fn stop_after_replacement(&self) {
-        self.is_stop_due.store(true, Ordering::SeqCst);
-        let this = self.this.clone();
-        tokio::spawn(async move {
-            let (begun, mut farewell) = (Instant::now(), Farewell::default());
-            loop {
-                tokio::time::sleep(FAREWELL_POLL).await;
-                let Some(seal) = this.upgrade() else { return };
-                if !seal.is_stop_due.load(Ordering::SeqCst) {
-                    return;
-                }
-                if farewell.is_over(begun.elapsed(), &seal.backend.status()) {
-                    let _guard = seal.transition.lock().await;
-                    seal.stop_if_due().await;
-                    return;
-                }
+/// Stops Raft in the background, once the entry that replaced storage has reached the others.
+pub(super) fn stop_after_replacement(owner: &Seal) {
+    let this = owner.this.clone();
+    tokio::spawn(async move {
+        let (begun, mut farewell) = (Instant::now(), Farewell::default());
+        loop {
+            tokio::time::sleep(FAREWELL_POLL).await;
+            let Some(seal) = this.upgrade() else { return };
+            if !lock(&seal.state).phase.is_replicating() {
+                return;
             }
-        });
-    }
-
-    /// Performs a pending stop now, as an unseal must. The caller holds the transition lock.
-    pub(crate) async fn stop_if_due(&self) {
-        if self.is_stop_due.swap(false, Ordering::SeqCst) {
-            self.backend.stop().await;
+            if farewell.is_over(begun.elapsed(), &seal.backend.status()) {
+                let _guard = seal.transition.lock().await;
+                stop_if_due(&seal).await;
+                return;
+            }
         }
+    });
+}
+
+/// Performs a pending stop now, as an unseal must. The caller holds the transition lock.
+pub(super) async fn stop_if_due(seal: &Seal) {
+    if lock(&seal.state).phase.is_replicating() {
+        seal.apply(Input::RaftStopped);
+        seal.backend.stop().await;
     }
 }
 

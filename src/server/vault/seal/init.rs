@@ -6,6 +6,7 @@ use serde_json::json;
 use zeroize::Zeroizing;
 
 use super::Seal;
+use super::auto_unseal::maintain_seal;
 use super::migration::refuse_own_migration;
 use crate::barrier;
 use crate::barrier::{Barrier, KEYRING_PATH, Keyring, RootKey, UnsealKey};
@@ -25,95 +26,95 @@ use crate::vault::{
 impl Seal {
     pub(crate) async fn init(&self, request: InitRequest) -> Result<InitResponse> {
         if self.seals().current.is_none() {
-            return self.create_cluster(seal_config(&request)?).await;
+            return create_cluster(self, seal_config(&request)?).await;
         }
-        let response = self.create_cluster(recovery_config(&request)?).await?;
+        let response = create_cluster(self, recovery_config(&request)?).await?;
         // The keys are returned even if unsealing fails; it is retried.
-        if self.maintain_seal().await {
+        if maintain_seal(self).await {
             self.storage.wait_until_serving().await;
         }
         Ok(response)
     }
+}
 
-    async fn create_cluster(&self, config: SealConfig) -> Result<InitResponse> {
-        self.may_init().await?;
-        self.joiner.refuse_with_self_init()?;
-        let _turn = self.init_turn.try_lock().map_err(|_| {
-            VaultError::TooMany("another request to initialize this node is in progress")
-        })?;
-        // Slow and unauthenticated, so it runs outside the lock that unseals and joins need.
-        self.joiner.refuse_beside_a_cluster().await?;
-        let _guard = self.transition.lock().await;
-        self.may_init().await?;
-        let unseal_key = UnsealKey::generate();
-        let shares = split(&unseal_key, &config)?;
-        let keyring = Keyring::generate(RootKey::generate(), rfc3339(SystemTime::now()));
-        let barrier = Barrier::new(keyring).map_err(internal)?;
+async fn create_cluster(owner: &Seal, config: SealConfig) -> Result<InitResponse> {
+    may_init(owner).await?;
+    owner.joiner.refuse_with_self_init()?;
+    let _turn = owner.init_turn.try_lock().map_err(|_| {
+        VaultError::TooMany("another request to initialize this node is in progress")
+    })?;
+    // Slow and unauthenticated, so it runs outside the lock that unseals and joins need.
+    owner.joiner.refuse_beside_a_cluster().await?;
+    let _guard = owner.transition.lock().await;
+    may_init(owner).await?;
+    let unseal_key = UnsealKey::generate();
+    let shares = split(&unseal_key, &config)?;
+    let keyring = Keyring::generate(RootKey::generate(), rfc3339(SystemTime::now()));
+    let barrier = Barrier::new(keyring).map_err(internal)?;
 
-        let mut batch = Batch::new(&barrier);
-        batch.expect(KEYRING_PATH, None);
-        let (seal, keyring) = (self.seals().current, barrier.keyring());
-        let first = Shares {
-            key: &unseal_key,
-            config: &config,
-            emergency_unseal: false,
-        };
-        put_seal_under(seal.as_ref(), &mut batch, keyring, first).await?;
-        self.put_cluster(&mut batch)?;
-        put_tables(&mut batch);
-        put_built_in(&mut batch);
-        let salt = uuid();
-        batch.put(TOKEN_SALT, salt.as_bytes());
-        let root_token = tokens::put_root_token(&mut batch, &salt);
-        self.commit_first(batch).await?;
-        Ok(InitResponse { shares, root_token })
+    let mut batch = Batch::new(&barrier);
+    batch.expect(KEYRING_PATH, None);
+    let (seal, keyring) = (owner.seals().current, barrier.keyring());
+    let first = Shares {
+        key: &unseal_key,
+        config: &config,
+        emergency_unseal: false,
+    };
+    put_seal_under(seal.as_ref(), &mut batch, keyring, first).await?;
+    put_cluster(owner, &mut batch)?;
+    put_tables(&mut batch);
+    put_built_in(&mut batch);
+    let salt = uuid();
+    batch.put(TOKEN_SALT, salt.as_bytes());
+    let root_token = tokens::put_root_token(&mut batch, &salt);
+    commit_first(owner, batch).await?;
+    Ok(InitResponse { shares, root_token })
+}
+
+/// Bootstraps a cluster with the entries of `batch`. The caller holds the transition lock.
+pub(super) async fn commit_first(seal: &Seal, batch: Batch<'_>) -> Result<()> {
+    seal.backend.bootstrap(*barrier::random_bytes()).await?;
+    let written = seal.storage.commit(batch).await;
+    if written.is_ok() {
+        seal.storage.make_known().await;
     }
-
-    /// Bootstraps a cluster with the entries of `batch`. The caller holds the transition lock.
-    pub(super) async fn commit_first(&self, batch: Batch<'_>) -> Result<()> {
-        self.backend.bootstrap(*barrier::random_bytes()).await?;
-        let written = self.storage.commit(batch).await;
-        if written.is_ok() {
-            self.storage.make_known().await;
-        }
-        // The node stays sealed until it is given shares, so it stops Raft.
-        self.backend.stop().await;
-        match written? {
-            Committed::Applied => Ok(()),
-            Committed::Conflict => Err(VaultError::Physical(PhysicalError::Refused {
-                reason: "cluster already has state".to_owned(),
-            })),
-        }
+    // The node stays sealed until it is given shares, so it stops Raft.
+    seal.backend.stop().await;
+    match written? {
+        Committed::Applied => Ok(()),
+        Committed::Conflict => Err(VaultError::Physical(PhysicalError::Refused {
+            reason: "cluster already has state".to_owned(),
+        })),
     }
+}
 
-    /// Checks only this node's state.
-    pub(super) async fn may_init(&self) -> Result<()> {
-        if self.initialized().await {
-            return Err(VaultError::AlreadyInitialized);
-        }
-        refuse_own_migration(self.backend.as_ref()).await?;
-        self.storage.refuse_during_restore()
+/// Checks only this node's state.
+pub(super) async fn may_init(seal: &Seal) -> Result<()> {
+    if seal.initialized().await {
+        return Err(VaultError::AlreadyInitialized);
     }
+    refuse_own_migration(seal.backend.as_ref()).await?;
+    seal.storage.refuse_during_restore()
+}
 
-    fn put_cluster(&self, batch: &mut Batch<'_>) -> Result<()> {
-        let name = self.storage.options().cluster_name.clone();
-        let name = name.unwrap_or_else(|| format!("vault-cluster-{}", random_hex()));
-        let info = json!({"name": name, "id": uuid()}).to_string();
-        batch.put(CLUSTER_INFO, info.as_bytes());
-        batch.put(INDEX_HEADER_KEY, uuid().as_bytes());
-        if self.backend.membership().is_none() {
-            return Ok(());
-        }
-        self.members.put_initial_autopilot(batch);
-        let peer_keyring = self.members.generate_keyring();
-        if peer_keyring.is_empty() {
-            return Err(VaultError::Internal(
-                "failed to generate peer TLS keyring".to_owned(),
-            ));
-        }
-        batch.put(PEER_KEYRING, &peer_keyring);
-        Ok(())
+fn put_cluster(seal: &Seal, batch: &mut Batch<'_>) -> Result<()> {
+    let name = seal.storage.options().cluster_name.clone();
+    let name = name.unwrap_or_else(|| format!("vault-cluster-{}", random_hex()));
+    let info = json!({"name": name, "id": uuid()}).to_string();
+    batch.put(CLUSTER_INFO, info.as_bytes());
+    batch.put(INDEX_HEADER_KEY, uuid().as_bytes());
+    if seal.backend.membership().is_none() {
+        return Ok(());
     }
+    seal.members.put_initial_autopilot(batch);
+    let peer_keyring = seal.members.generate_keyring();
+    if peer_keyring.is_empty() {
+        return Err(VaultError::Internal(
+            "failed to generate peer TLS keyring".to_owned(),
+        ));
+    }
+    batch.put(PEER_KEYRING, &peer_keyring);
+    Ok(())
 }
 
 /// Zero shares defer the creation of recovery keys.

@@ -7,6 +7,7 @@ use std::time::SystemTime;
 
 use serde_json::json;
 
+use super::root_key::forget_upgrades;
 use super::{Call, Route, Seal};
 use crate::barrier::keyring::{OPERATIONS_MAX, Rotation};
 use crate::barrier::{Barrier, KEYRING_PATH, Keyring, ROOT_KEY_PATH, upgrade_path};
@@ -170,7 +171,7 @@ async fn write_config(call: Call) -> Result<Option<Response>> {
 /// key if it is due.
 pub(crate) async fn maintain(seal: &Seal, is_failing: &mut bool) -> Result<()> {
     let (storage, session) = (&*seal.storage, seal.storage.local_session().await?);
-    seal.forget_upgrades(&session).await;
+    forget_upgrades(seal, &session).await;
     let held = &session.unsealed;
     let result = match reason_to_rotate(held, clock::now()) {
         _ if !storage.serves_clients() => Ok(()),

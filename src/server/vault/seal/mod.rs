@@ -16,6 +16,7 @@ mod migration;
 pub(super) mod new_shares;
 mod opening;
 mod pending_rekey;
+mod phase;
 pub(super) mod root_generation;
 pub(super) mod root_key;
 pub(super) mod seal_proof;
@@ -25,12 +26,10 @@ pub(super) mod successor;
 mod takeover;
 mod unseal;
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use crate::physical::parts::Lifecycle;
-use crate::seal::Progress;
 use crate::vault::events::{Event, Subscriber};
 use crate::vault::join::Joiner;
 use crate::vault::members::Members;
@@ -43,8 +42,11 @@ pub use auto_unseal::AutoSealStatus;
 use consent::Consents;
 pub use migration::{MIGRATION, refuse_migrating};
 pub(super) use opening::{OpenError, open_keyring};
-use successor::Successor;
+use phase::{Cause, Input, Phase};
+use successor::follow_successor;
 pub(super) use unseal::decode_share;
+#[cfg(test)]
+pub(super) use {bootstrap::open_without_keyring, unseal::open_local};
 
 type Call = crate::vault::call::Call<Arc<Seal>>;
 type Route = crate::logical::Route<Call>;
@@ -66,54 +68,36 @@ pub(super) struct Seal {
     state: Mutex<SealState>,
     auto_seal: Mutex<AutoSealState>,
     consents: Mutex<Consents>,
-    /// The node is sealed, but still replicates the entry that sealed it.
-    is_stop_due: AtomicBool,
-    was_removed: AtomicBool,
     last_known: status::LastKnown,
 }
 
-/// The state of a sealed node.
 #[derive(Default)]
 struct SealState {
-    progress: Option<Progress>,
-    /// The node has the cluster's current key, and waits for the storage that it opens.
-    is_catching_up: bool,
-    /// The storage whose shares the node asks for instead of its own.
-    successor: Option<Successor>,
-    /// Why the node is sealed, with the remedy, unless an operator or a restart sealed it.
-    cause: Option<&'static str>,
+    phase: Phase,
     absence: Absence,
-    /// The last key share was for an emergency unseal.
-    wants_emergency: bool,
+    was_removed: bool,
 }
 
 impl SealState {
-    fn has_shares(&self) -> bool {
-        self.progress.as_ref().is_some_and(|it| it.count() != 0)
+    fn apply(&mut self, input: Input) {
+        if matches!(input, Input::Opened | Input::Closed(_) | Input::Abandoned) {
+            self.absence = Absence::default();
+        }
+        self.phase = std::mem::take(&mut self.phase).next(input);
     }
 }
 
 impl Subscriber for Seal {
     fn on_event(&self, event: Event) {
         match event {
-            Event::Unsealed => {
-                lock(&self.auto_seal).is_sealed_on_request = false;
-                lock(&self.state).absence = Absence::default();
-                lock(&self.state).wants_emergency = false;
-            }
-            Event::Sealed => {
-                lock(&self.auto_seal).may_migrate = false;
-                lock(&self.auto_seal).is_emergency = false;
-                *lock(&self.state) = SealState::default();
-                *lock(&self.consents) = Consents::default();
-            }
             // A secondary may take copy after copy, and must still yield an operation token.
             Event::StateReplaced if self.storage.dr_role().is_secondary() => {}
-            Event::SteppedDown | Event::StateReplaced => {
+            Event::Sealed | Event::SteppedDown | Event::StateReplaced => {
                 *lock(&self.consents) = Consents::default()
             }
             // `follow_keyring` has dropped the shares together with the old role.
-            Event::BecameActive | Event::DrRoleChanged => {}
+            Event::DrRoleChanged => {}
+            Event::Unsealed | Event::BecameActive => {}
         }
     }
 }
@@ -138,12 +122,13 @@ impl Seal {
             transition: tokio::sync::Mutex::default(),
             init_turn: tokio::sync::Mutex::default(),
             auto_seal_turn: tokio::sync::Mutex::default(),
-            state: Mutex::default(),
+            state: Mutex::new(SealState {
+                was_removed: storage.is_removed(),
+                ..SealState::default()
+            }),
             auto_seal: Mutex::default(),
             consents: Mutex::default(),
-            is_stop_due: AtomicBool::new(false),
             last_known: status::LastKnown::default(),
-            was_removed: storage.is_removed().into(),
         })
     }
 
@@ -163,13 +148,14 @@ impl Seal {
     /// Seals a node that was removed or whose storage was superseded, or else follows the keyring.
     async fn follow_cluster(&self) -> Result<()> {
         let is_removed = self.storage.is_removed();
-        if !self.was_removed.swap(is_removed, Ordering::SeqCst) && is_removed {
+        let was_removed = std::mem::replace(&mut lock(&self.state).was_removed, is_removed);
+        if !was_removed && is_removed {
             tracing::warn!("this node was removed from the cluster: sealing");
             let _guard = self.transition.lock().await;
-            self.close_barrier();
+            self.close_barrier(Cause::Start);
             self.backend.stop().await;
         } else if let Some(held) = self.storage.keys()
-            && !self.follow_successor(&held).await
+            && !follow_successor(self, &held).await
             && let Err(error) = self.follow_storage().await
         {
             tracing::warn!(%error, "failed to check the keyring in storage");
@@ -180,7 +166,6 @@ impl Seal {
     /// Transfers leadership, seals, and stops Raft.
     pub(super) async fn shutdown(&self) {
         let _guard = self.transition.lock().await;
-        lock(&self.auto_seal).is_sealed_on_request = true;
         if let Some(membership) = self
             .backend
             .membership()
@@ -191,26 +176,31 @@ impl Seal {
                 tracing::info!(%error, "sealing without transferring leadership");
             }
         }
-        self.close_barrier();
-        self.is_stop_due.store(false, Ordering::SeqCst);
+        self.close_barrier(Cause::Request);
         self.backend.stop().await;
         tracing::info!("vault is sealed");
     }
 
+    fn apply(&self, input: Input) {
+        lock(&self.state).apply(input);
+    }
+
     fn opened(&self, keys: Unsealed) {
+        self.apply(Input::Opened);
         self.storage.set_keys(Some(Arc::new(keys)));
         self.storage.announce(Event::Unsealed);
         tracing::info!("vault is unsealed");
     }
 
-    fn close_barrier(&self) {
+    fn close_barrier(&self, cause: Cause) {
         self.storage.set_keys(None);
+        self.apply(Input::Closed(cause));
         self.storage.announce(Event::Sealed);
     }
 
     /// Whether the node has its key, and unseals when the cluster's storage has arrived.
     fn is_awaiting_storage(&self) -> bool {
-        self.joiner.is_joining() || lock(&self.state).is_catching_up
+        self.joiner.is_joining() || lock(&self.state).phase.is_catching_up()
     }
 }
 

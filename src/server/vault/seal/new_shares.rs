@@ -9,7 +9,8 @@ use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
 use super::consent::{
-    Consent, Consents, GivenShare, Purpose, must_open_seal, once_more, refuse_while_done,
+    Consent, Consents, GivenShare, Purpose, consents_to_begin, must_open_seal, once_more,
+    refuse_while_done,
 };
 use super::init::{seal_config, split};
 use super::root_key::{KEYRING_CHANGED, rotated};
@@ -60,29 +61,29 @@ macro_rules! rotation_routes {
             Route::new(concat!($path, "/init"))
                 .read(concat!($id, "-read-progress"), "Read the progress.")
                 .responds(200, $body)
-                .run(async |call| Ok(call.owner.rotation_status().await))
+                .run(async |call| Ok(rotation_status(&call.owner).await))
                 .write(concat!($id, "-initialize"), "Start replacing the shares.")
                 .takes(ROTATION_REQUEST)
                 .responds(200, $body)
-                .run(async |call| call.owner.begin_rotation(&call).await)
+                .run(async |call| begin_rotation(&call.owner, &call).await)
                 .delete(concat!($id, "-cancel"), "Cancel the rotation.")
-                .run(async |call| call.owner.cancel_rotation()),
+                .run(async |call| cancel_rotation(&call.owner)),
             Route::new(concat!($path, "/update"))
                 .write(concat!($id, "-update"), "Submit a current key share.")
                 .takes(SHARE_REQUEST)
                 .responds(200, $body)
-                .run(async |call| call.owner.consent_to_rotation(&call).await),
+                .run(async |call| consent_to_rotation(&call.owner, &call).await),
             Route::new(concat!($path, "/verify"))
                 .read(concat!($id, "-read-verification"), "Read the progress.")
                 .responds(200, $body)
-                .run(async |call| call.owner.verification_status())
+                .run(async |call| verification_status(&call.owner))
                 .write(concat!($id, "-verify"), "Submit a new key share.")
                 .takes(SHARE_REQUEST)
                 .responds(200, $body)
-                .run(async |call| call.owner.verify_shares(&call).await)
+                .run(async |call| verify_shares(&call.owner, &call).await)
                 .delete(concat!($id, "-restart-verification"), "Start over.")
                 .responds(200, $body)
-                .run(async |call| call.owner.restart_verification()),
+                .run(async |call| restart_verification(&call.owner)),
             Route::new(concat!($path, "/backup"))
                 .read(concat!($id, "-read-backup"), "Fails: PGP is not supported.")
                 .run(async |_| bad::<()>("no backed-up keys found"))
@@ -132,260 +133,258 @@ async fn as_rekey(call: Call, handler: Handler<Call>) -> Result<Reply> {
     Ok(for_older_clients(response, absent).into())
 }
 
-impl Seal {
-    async fn rotation_status(&self) -> Response {
-        let required = self.seal_config().await.map(|now| now.secret_threshold);
-        let consents = lock(&self.consents);
-        let status = match &consents.rotation {
-            None => json!({"started": false, "t": 0, "n": 0, "required": required}),
-            Some(rotation) => json!({
-                "started": true,
-                "nonce": rotation.consent.nonce(),
-                "t": rotation.config.secret_threshold,
-                "n": rotation.config.secret_shares,
-                "progress": rotation.consent.count(),
-                "required": required,
-                "verification_required": rotation.requires_verification,
-                "verification_nonce": rotation.verification_nonce(),
-            }),
-        };
-        data(object(status))
-    }
-
-    fn cancel_rotation(&self) -> Result<Response> {
-        let rotation = &mut lock(&self.consents).rotation;
-        if rotation.as_ref().is_some_and(|now| now.is_being_done) {
-            return refuse_while_done();
-        }
-        *rotation = None;
-        Ok(Response::default())
-    }
-
-    async fn begin_rotation(&self, call: &Call) -> Result<Response> {
-        let (session, request) = (&call.session, &call.request);
-        let fields = Fields::of(request.body.as_ref());
-        let pgp_keys = request.body.as_ref().and_then(|body| body.get("pgp_keys"));
-        let has_pgp_keys = pgp_keys.is_some_and(|keys| !keys.is_null() && *keys != json!([]));
-        if fields.boolean("backup")? == Some(true) && !has_pgp_keys {
-            return bad(
-                "cannot request a backup of the new keys without providing PGP keys for encryption",
-            );
-        }
-        let config = seal_config(&InitRequest {
-            secret_shares: fields.count("secret_shares")?,
-            secret_threshold: fields.count("secret_threshold")?,
-            unsupported: has_pgp_keys
-                .then(|| "pgp_keys".to_owned())
-                .into_iter()
-                .collect(),
-        })?;
-        let requires_verification = fields.boolean("require_verification")? == Some(true);
-        let stored = read_seal_config(session).await?;
-        match (stored.is_auto(), request.path.contains("recovery")) {
-            (true, false) => return bad(NO_UNSEAL_KEYS),
-            (false, true) => return bad("recovery keys are not supported by the shamir seal"),
-            _ => {}
-        }
-        let required = stored.secret_threshold;
-        if required == 0 {
-            if requires_verification {
-                return bad("require_verification is not supported for the first recovery keys");
-            }
-            return self.replace_shares(session, "", &config).await;
-        }
-        {
-            let mut consents = self.consents_to_begin()?;
-            if consents.rotation.is_some() {
-                return bad("rotation already in progress");
-            }
-            consents.rotation = Some(Rotation {
-                config,
-                consent: Consent::new(Purpose::NewShares, required),
-                requires_verification,
-                unverified: None,
-                is_being_done: false,
-            });
-        }
-        Ok(self.rotation_status().await)
-    }
-
-    async fn consent_to_rotation(&self, call: &Call) -> Result<Response> {
-        let (session, request) = (&call.session, &call.request);
-        let given = GivenShare::of(request, Purpose::NewShares)?;
-        let combined = {
-            let mut consents = lock(&self.consents);
-            let Some(rotation) = consents.rotation.as_mut() else {
-                return bad("no rotation in progress");
-            };
-            if rotation.is_being_done {
-                return refuse_while_done();
-            }
-            if rotation.unverified.is_some() {
-                return bad(format!(
-                    "rotation already finished; verification must be performed; nonce for the \
-                     verification operation is {:?}",
-                    rotation.verification_nonce()
-                ));
-            }
-            if request.wrap_ttl.is_some() && !rotation.requires_verification {
-                return bad(NOT_WRAPPED);
-            }
-            let combined = rotation.consent.give(&given)?;
-            rotation.is_being_done = combined.is_some();
-            let requires_verification = rotation.requires_verification;
-            combined.map(|combined| (combined, rotation.config.clone(), requires_verification))
-        };
-        let Some((combined, config, requires_verification)) = combined else {
-            return Ok(self.rotation_status().await);
-        };
-        let told = match must_open_seal(session, &combined, "failed to read root key").await {
-            Ok(()) if requires_verification => self.await_verification(&given.nonce, &config),
-            Ok(()) => self.replace_shares(session, &given.nonce, &config).await,
-            Err(error) => Err(error),
-        };
-        self.end_of_doing(&given.nonce);
-        told.map_err(once_more)
-    }
-
-    // Lets the rekey accept shares again after a failure. Does nothing if it has ended.
-    fn end_of_doing(&self, nonce: &str) {
-        let rotation = &mut lock(&self.consents).rotation;
-        let rotation = rotation.as_mut();
-        if let Some(now) = rotation.filter(|now| now.consent.nonce() == nonce) {
-            now.is_being_done = false;
-        }
-    }
-
-    async fn replace_shares(
-        &self,
-        session: &Session,
-        nonce: &str,
-        config: &SealConfig,
-    ) -> Result<Response> {
-        let unseal_key = UnsealKey::generate();
-        let shares = split(&unseal_key, config)?;
-        let batch = self.with_shares(session, &unseal_key, config).await?;
-        let (warnings, verification_nonce) = match self.storage.commit(batch).await {
-            Ok(Committed::Applied) => (self.storage.make_known().await, String::new()),
-            Ok(Committed::Conflict) => return bad(KEYRING_CHANGED),
-            // The new shares may be the only valid ones, and clients print them only with
-            // `complete`. A pending verification tells those clients to keep the old ones too.
-            Err(PhysicalError::OutcomeUnknown { .. }) => (vec![UNKNOWN.to_owned()], uuid()),
-            Err(error) => return Err(error.into()),
-        };
-        self.replaced_shares();
-        Ok(Response {
-            warnings,
-            ..new_shares(nonce, &shares, &verification_nonce)
-        })
-    }
-
-    /// A batch that activates new shares. The successor record depends on the old ones, so the
-    /// batch deletes it, and is refused during a restore, which may write one.
-    async fn with_shares<'a>(
-        &self,
-        session: &'a Session,
-        unseal_key: &UnsealKey,
-        config: &SealConfig,
-    ) -> Result<Batch<'a>> {
-        let seal = self.seal_in_use(session).await?;
-        let mut batch = rotated(session, seal.as_ref(), unseal_key, config).await?;
-        self.storage.refuse_during_restore()?;
-        batch.delete(SUCCESSION);
-        Ok(batch)
-    }
-
-    // Every other pending operation was collecting the old shares.
-    fn replaced_shares(&self) {
-        *lock(&self.consents) = Consents::default();
-        tracing::info!("the cluster has new unseal keys");
-    }
-
-    fn await_verification(&self, nonce: &str, config: &SealConfig) -> Result<Response> {
-        let unseal_key = UnsealKey::generate();
-        let shares = split(&unseal_key, config)?;
-        let mut consents = lock(&self.consents);
-        let rotation = consents.rotation.as_mut();
-        let Some(rotation) = rotation.filter(|now| now.consent.nonce() == nonce) else {
-            return bad("the rotation was canceled: this node is no longer active");
-        };
-        let unverified = Unverified {
-            unseal_key,
-            verification: Consent::new(Purpose::Verification, rotation.config.secret_threshold),
-        };
-        let response = new_shares(nonce, &shares, unverified.verification.nonce());
-        rotation.unverified = Some(unverified);
-        Ok(response)
-    }
-
-    fn verification_status(&self) -> Result<Response> {
-        let consents = lock(&self.consents);
-        let Some(rotation) = &consents.rotation else {
-            return bad("no rotation configuration found");
-        };
-        let unverified = rotation.unverified.as_ref();
-        Ok(data(object(json!({
-            "started": unverified.is_some(),
-            "nonce": rotation.verification_nonce(),
+async fn rotation_status(seal: &Seal) -> Response {
+    let required = seal.seal_config().await.map(|now| now.secret_threshold);
+    let consents = lock(&seal.consents);
+    let status = match &consents.rotation {
+        None => json!({"started": false, "t": 0, "n": 0, "required": required}),
+        Some(rotation) => json!({
+            "started": true,
+            "nonce": rotation.consent.nonce(),
             "t": rotation.config.secret_threshold,
             "n": rotation.config.secret_shares,
-            "progress": unverified.map_or(0, |unverified| unverified.verification.count()),
-        }))))
-    }
+            "progress": rotation.consent.count(),
+            "required": required,
+            "verification_required": rotation.requires_verification,
+            "verification_nonce": rotation.verification_nonce(),
+        }),
+    };
+    data(object(status))
+}
 
-    fn restart_verification(&self) -> Result<Response> {
-        if let Some(rotation) = &mut lock(&self.consents).rotation
-            && let Some(unverified) = &mut rotation.unverified
-        {
-            unverified.verification.restart();
+fn cancel_rotation(seal: &Seal) -> Result<Response> {
+    let rotation = &mut lock(&seal.consents).rotation;
+    if rotation.as_ref().is_some_and(|now| now.is_being_done) {
+        return refuse_while_done();
+    }
+    *rotation = None;
+    Ok(Response::default())
+}
+
+async fn begin_rotation(seal: &Seal, call: &Call) -> Result<Response> {
+    let (session, request) = (&call.session, &call.request);
+    let fields = Fields::of(request.body.as_ref());
+    let pgp_keys = request.body.as_ref().and_then(|body| body.get("pgp_keys"));
+    let has_pgp_keys = pgp_keys.is_some_and(|keys| !keys.is_null() && *keys != json!([]));
+    if fields.boolean("backup")? == Some(true) && !has_pgp_keys {
+        return bad(
+            "cannot request a backup of the new keys without providing PGP keys for encryption",
+        );
+    }
+    let config = seal_config(&InitRequest {
+        secret_shares: fields.count("secret_shares")?,
+        secret_threshold: fields.count("secret_threshold")?,
+        unsupported: has_pgp_keys
+            .then(|| "pgp_keys".to_owned())
+            .into_iter()
+            .collect(),
+    })?;
+    let requires_verification = fields.boolean("require_verification")? == Some(true);
+    let stored = read_seal_config(session).await?;
+    match (stored.is_auto(), request.path.contains("recovery")) {
+        (true, false) => return bad(NO_UNSEAL_KEYS),
+        (false, true) => return bad("recovery keys are not supported by the shamir seal"),
+        _ => {}
+    }
+    let required = stored.secret_threshold;
+    if required == 0 {
+        if requires_verification {
+            return bad("require_verification is not supported for the first recovery keys");
         }
-        self.verification_status()
+        return replace_shares(seal, session, "", &config).await;
     }
+    {
+        let mut consents = consents_to_begin(seal)?;
+        if consents.rotation.is_some() {
+            return bad("rotation already in progress");
+        }
+        consents.rotation = Some(Rotation {
+            config,
+            consent: Consent::new(Purpose::NewShares, required),
+            requires_verification,
+            unverified: None,
+            is_being_done: false,
+        });
+    }
+    Ok(rotation_status(seal).await)
+}
 
-    async fn verify_shares(&self, call: &Call) -> Result<Response> {
-        let (session, request) = (&call.session, &call.request);
-        let given = GivenShare::of(request, Purpose::Verification)?;
-        let verified = {
-            let mut consents = lock(&self.consents);
-            let Some(rotation) = consents.rotation.as_mut() else {
-                return bad(NOT_IN_PROGRESS);
-            };
-            if rotation.is_being_done {
-                return refuse_while_done();
-            }
-            let Some(unverified) = rotation.unverified.as_mut() else {
-                return bad("no rotation verification in progress");
-            };
-            rotation.is_being_done = unverified.give(&given)?;
-            let nonce = rotation.consent.nonce().to_owned();
-            let unseal_key = unverified.unseal_key.clone();
-            let is_verified = rotation.is_being_done;
-            is_verified.then(|| (nonce, unseal_key, rotation.config.clone()))
+async fn consent_to_rotation(seal: &Seal, call: &Call) -> Result<Response> {
+    let (session, request) = (&call.session, &call.request);
+    let given = GivenShare::of(request, Purpose::NewShares)?;
+    let combined = {
+        let mut consents = lock(&seal.consents);
+        let Some(rotation) = consents.rotation.as_mut() else {
+            return bad("no rotation in progress");
         };
-        let Some((nonce, unseal_key, config)) = verified else {
-            return self.verification_status();
-        };
-        let batch = match self.with_shares(session, &unseal_key, &config).await {
-            Ok(batch) => batch,
-            Err(error) => {
-                self.end_of_doing(&nonce);
-                return Err(once_more(error));
-            }
-        };
-        let told = match self.storage.commit(batch).await {
-            Ok(Committed::Applied) => {
-                let warnings = self.storage.make_known().await;
-                self.replaced_shares();
-                let done = data(object(json!({"complete": true, "nonce": given.nonce})));
-                Ok(Response { warnings, ..done })
-            }
-            Ok(Committed::Conflict) => bad(KEYRING_CHANGED),
-            Err(PhysicalError::OutcomeUnknown { .. }) => bad(UNKNOWN),
-            Err(error) => Err(once_more(error.into())),
-        };
-        self.end_of_doing(&nonce);
-        told
+        if rotation.is_being_done {
+            return refuse_while_done();
+        }
+        if rotation.unverified.is_some() {
+            return bad(format!(
+                "rotation already finished; verification must be performed; nonce for the \
+                 verification operation is {:?}",
+                rotation.verification_nonce()
+            ));
+        }
+        if request.wrap_ttl.is_some() && !rotation.requires_verification {
+            return bad(NOT_WRAPPED);
+        }
+        let combined = rotation.consent.give(&given)?;
+        rotation.is_being_done = combined.is_some();
+        let requires_verification = rotation.requires_verification;
+        combined.map(|combined| (combined, rotation.config.clone(), requires_verification))
+    };
+    let Some((combined, config, requires_verification)) = combined else {
+        return Ok(rotation_status(seal).await);
+    };
+    let told = match must_open_seal(session, &combined, "failed to read root key").await {
+        Ok(()) if requires_verification => await_verification(seal, &given.nonce, &config),
+        Ok(()) => replace_shares(seal, session, &given.nonce, &config).await,
+        Err(error) => Err(error),
+    };
+    end_of_doing(seal, &given.nonce);
+    told.map_err(once_more)
+}
+
+// Lets the rekey accept shares again after a failure. Does nothing if it has ended.
+fn end_of_doing(seal: &Seal, nonce: &str) {
+    let rotation = &mut lock(&seal.consents).rotation;
+    let rotation = rotation.as_mut();
+    if let Some(now) = rotation.filter(|now| now.consent.nonce() == nonce) {
+        now.is_being_done = false;
     }
+}
+
+async fn replace_shares(
+    seal: &Seal,
+    session: &Session,
+    nonce: &str,
+    config: &SealConfig,
+) -> Result<Response> {
+    let unseal_key = UnsealKey::generate();
+    let shares = split(&unseal_key, config)?;
+    let batch = with_shares(seal, session, &unseal_key, config).await?;
+    let (warnings, verification_nonce) = match seal.storage.commit(batch).await {
+        Ok(Committed::Applied) => (seal.storage.make_known().await, String::new()),
+        Ok(Committed::Conflict) => return bad(KEYRING_CHANGED),
+        // The new shares may be the only valid ones, and clients print them only with
+        // `complete`. A pending verification tells those clients to keep the old ones too.
+        Err(PhysicalError::OutcomeUnknown { .. }) => (vec![UNKNOWN.to_owned()], uuid()),
+        Err(error) => return Err(error.into()),
+    };
+    replaced_shares(seal);
+    Ok(Response {
+        warnings,
+        ..new_shares(nonce, &shares, &verification_nonce)
+    })
+}
+
+/// A batch that activates new shares. The successor record depends on the old ones, so the
+/// batch deletes it, and is refused during a restore, which may write one.
+async fn with_shares<'a>(
+    owner: &Seal,
+    session: &'a Session,
+    unseal_key: &UnsealKey,
+    config: &SealConfig,
+) -> Result<Batch<'a>> {
+    let seal = owner.seal_in_use(session).await?;
+    let mut batch = rotated(session, seal.as_ref(), unseal_key, config).await?;
+    owner.storage.refuse_during_restore()?;
+    batch.delete(SUCCESSION);
+    Ok(batch)
+}
+
+// Every other pending operation was collecting the old shares.
+fn replaced_shares(seal: &Seal) {
+    *lock(&seal.consents) = Consents::default();
+    tracing::info!("the cluster has new unseal keys");
+}
+
+fn await_verification(seal: &Seal, nonce: &str, config: &SealConfig) -> Result<Response> {
+    let unseal_key = UnsealKey::generate();
+    let shares = split(&unseal_key, config)?;
+    let mut consents = lock(&seal.consents);
+    let rotation = consents.rotation.as_mut();
+    let Some(rotation) = rotation.filter(|now| now.consent.nonce() == nonce) else {
+        return bad("the rotation was canceled: this node is no longer active");
+    };
+    let unverified = Unverified {
+        unseal_key,
+        verification: Consent::new(Purpose::Verification, rotation.config.secret_threshold),
+    };
+    let response = new_shares(nonce, &shares, unverified.verification.nonce());
+    rotation.unverified = Some(unverified);
+    Ok(response)
+}
+
+fn verification_status(seal: &Seal) -> Result<Response> {
+    let consents = lock(&seal.consents);
+    let Some(rotation) = &consents.rotation else {
+        return bad("no rotation configuration found");
+    };
+    let unverified = rotation.unverified.as_ref();
+    Ok(data(object(json!({
+        "started": unverified.is_some(),
+        "nonce": rotation.verification_nonce(),
+        "t": rotation.config.secret_threshold,
+        "n": rotation.config.secret_shares,
+        "progress": unverified.map_or(0, |unverified| unverified.verification.count()),
+    }))))
+}
+
+fn restart_verification(seal: &Seal) -> Result<Response> {
+    if let Some(rotation) = &mut lock(&seal.consents).rotation
+        && let Some(unverified) = &mut rotation.unverified
+    {
+        unverified.verification.restart();
+    }
+    verification_status(seal)
+}
+
+async fn verify_shares(seal: &Seal, call: &Call) -> Result<Response> {
+    let (session, request) = (&call.session, &call.request);
+    let given = GivenShare::of(request, Purpose::Verification)?;
+    let verified = {
+        let mut consents = lock(&seal.consents);
+        let Some(rotation) = consents.rotation.as_mut() else {
+            return bad(NOT_IN_PROGRESS);
+        };
+        if rotation.is_being_done {
+            return refuse_while_done();
+        }
+        let Some(unverified) = rotation.unverified.as_mut() else {
+            return bad("no rotation verification in progress");
+        };
+        rotation.is_being_done = unverified.give(&given)?;
+        let nonce = rotation.consent.nonce().to_owned();
+        let unseal_key = unverified.unseal_key.clone();
+        let is_verified = rotation.is_being_done;
+        is_verified.then(|| (nonce, unseal_key, rotation.config.clone()))
+    };
+    let Some((nonce, unseal_key, config)) = verified else {
+        return verification_status(seal);
+    };
+    let batch = match with_shares(seal, session, &unseal_key, &config).await {
+        Ok(batch) => batch,
+        Err(error) => {
+            end_of_doing(seal, &nonce);
+            return Err(once_more(error));
+        }
+    };
+    let told = match seal.storage.commit(batch).await {
+        Ok(Committed::Applied) => {
+            let warnings = seal.storage.make_known().await;
+            replaced_shares(seal);
+            let done = data(object(json!({"complete": true, "nonce": given.nonce})));
+            Ok(Response { warnings, ..done })
+        }
+        Ok(Committed::Conflict) => bad(KEYRING_CHANGED),
+        Err(PhysicalError::OutcomeUnknown { .. }) => bad(UNKNOWN),
+        Err(error) => Err(once_more(error.into())),
+    };
+    end_of_doing(seal, &nonce);
+    told
 }
 
 impl Rotation {

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use super::Seal;
 use super::consent::Consents;
+use super::farewell::stop_after_replacement;
 use super::handover::handed_over_root_key;
+use super::phase::Cause;
 use crate::barrier::{
     Barrier, BarrierError, KEYRING_PATH, Keyring, ROOT_KEY_PATH, RootKey, STORED_ROOT_KEY_PATH,
     UNSEAL_KEY_PATH, UnsealKey, upgrade_path,
@@ -17,10 +19,6 @@ use crate::vault::storage::{
     ClusterInfo, Reopen, SEAL_CONFIG, Session, Unsealed, decryption_failed, plaintext,
 };
 use crate::vault::{Result, VaultError, lock};
-
-const KEYS_REPLACED: &str = "this node sealed itself because its keys no longer open the storage, \
-                             which was restored or rekeyed: unseal it with the current key shares, \
-                             which after a restore are those of the snapshot or backup";
 
 /// The key that the current shares combine to: `known`, or after a rekey the copy in the
 /// barrier. Either must decrypt the stored root key, because OpenBao's seal migrations leave
@@ -117,64 +115,11 @@ impl From<VaultError> for OpenError {
 
 impl Reopen for Seal {
     fn keys_for<'a>(&'a self, reader: &'a dyn Reader) -> BoxFuture<'a, Result<Arc<Unsealed>>> {
-        Box::pin(self.follow_keyring(reader))
+        Box::pin(follow_keyring(self, reader))
     }
 }
 
 impl Seal {
-    async fn follow_keyring(&self, reader: &dyn Reader) -> Result<Arc<Unsealed>> {
-        let guard = self.transition.lock().await;
-        // Another request may have opened it meanwhile.
-        let held = self.storage.keys().ok_or(VaultError::Sealed)?;
-        if held.fits(reader).await? {
-            return Ok(held);
-        }
-        // Only the newest view decides: the caller's may predate a restore that was followed.
-        let newest = self.backend.local();
-        if held.fits(newest.as_ref()).await? {
-            return Err(replaced_meanwhile());
-        }
-        let opened = match self.reopen_or_unwrap(&held, newest.as_ref()).await {
-            Ok(opened) => Arc::new(opened),
-            Err(OpenError::Other(error)) => return Err(error),
-            Err(OpenError::WrongRootKey) => {
-                tracing::warn!(
-                    "storage was replaced by another cluster's: sealing; \
-                 unseal with the keys of the restored snapshot"
-                );
-                self.close_barrier();
-                lock(&self.state).cause = Some(KEYS_REPLACED);
-                drop(guard);
-                self.stop_after_replacement();
-                return Err(VaultError::Sealed);
-            }
-        };
-        tracing::info!("the keyring in storage changed: opened the new one");
-        let peer_keys = self
-            .members
-            .keys_for_peers(newest.as_ref(), &opened)
-            .await?;
-        let installed = peer_keys.keyring.clone();
-        self.backend.set_tls_keyring(peer_keys)?;
-        self.members.note_installed(&installed);
-        let has_new_role = opened.dr_role != held.dr_role;
-        {
-            // In one step, so that no request finds the new keys beside shares for the old ones.
-            let mut consents = lock(&self.consents);
-            self.storage.set_keys(Some(Arc::clone(&opened)));
-            if has_new_role || !opened.unseal_key.matches(held.unseal_key.as_bytes()) {
-                *consents = Consents::default();
-            }
-        }
-        if has_new_role {
-            self.storage.announce(Event::DrRoleChanged);
-        }
-        match opened.fits(reader).await? {
-            true => Ok(opened),
-            false => Err(replaced_meanwhile()),
-        }
-    }
-
     /// Follows storage, including the cluster's name and id. They change without the keyring when a
     /// snapshot is restored, and when a cluster that was bootstrapped from one is first unsealed.
     pub(crate) async fn follow_storage(&self) -> Result<Session> {
@@ -232,6 +177,58 @@ impl Seal {
             opened = open_keyring(reader, &unwrapped.root_key, unseal_key, &seals).await;
         }
         opened
+    }
+}
+
+async fn follow_keyring(seal: &Seal, reader: &dyn Reader) -> Result<Arc<Unsealed>> {
+    let guard = seal.transition.lock().await;
+    // Another request may have opened it meanwhile.
+    let held = seal.storage.keys().ok_or(VaultError::Sealed)?;
+    if held.fits(reader).await? {
+        return Ok(held);
+    }
+    // Only the newest view decides: the caller's may predate a restore that was followed.
+    let newest = seal.backend.local();
+    if held.fits(newest.as_ref()).await? {
+        return Err(replaced_meanwhile());
+    }
+    let opened = match seal.reopen_or_unwrap(&held, newest.as_ref()).await {
+        Ok(opened) => Arc::new(opened),
+        Err(OpenError::Other(error)) => return Err(error),
+        Err(OpenError::WrongRootKey) => {
+            tracing::warn!(
+                "storage was replaced by another cluster's: sealing; \
+             unseal with the keys of the restored snapshot"
+            );
+            seal.close_barrier(Cause::KeysReplaced);
+            drop(guard);
+            stop_after_replacement(seal);
+            return Err(VaultError::Sealed);
+        }
+    };
+    tracing::info!("the keyring in storage changed: opened the new one");
+    let peer_keys = seal
+        .members
+        .keys_for_peers(newest.as_ref(), &opened)
+        .await?;
+    let installed = peer_keys.keyring.clone();
+    seal.backend.set_tls_keyring(peer_keys)?;
+    seal.members.note_installed(&installed);
+    let has_new_role = opened.dr_role != held.dr_role;
+    {
+        // In one step, so that no request finds the new keys beside shares for the old ones.
+        let mut consents = lock(&seal.consents);
+        seal.storage.set_keys(Some(Arc::clone(&opened)));
+        if has_new_role || !opened.unseal_key.matches(held.unseal_key.as_bytes()) {
+            *consents = Consents::default();
+        }
+    }
+    if has_new_role {
+        seal.storage.announce(Event::DrRoleChanged);
+    }
+    match opened.fits(reader).await? {
+        true => Ok(opened),
+        false => Err(replaced_meanwhile()),
     }
 }
 

@@ -9,7 +9,9 @@ use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use super::Seal;
-use super::consent::{Consent, GivenShare, Purpose, must_open_seal, once_more, refuse_while_done};
+use super::consent::{
+    Consent, GivenShare, Purpose, consents_to_begin, must_open_seal, once_more, refuse_while_done,
+};
 use super::new_shares::SHARE_REQUEST;
 use super::root_key::KEYRING_CHANGED;
 use crate::barrier::KEYRING_PATH;
@@ -74,15 +76,15 @@ macro_rules! generation_routes {
                 .read(concat!($name, "-read-progress"), "Read the progress.")
                 .responds(200, $body)
                 .responds(405, Body::ERRORS)
-                .run(async |call| call.owner.seal.root_generation_status(&call, "").await)
+                .run(async |call| root_generation_status(&call.owner.seal, &call, "").await)
                 .write(concat!($name, "-initialize"), "Start generating the token.")
                 .takes(ROOT_GENERATION_REQUEST)
                 .responds(200, $body)
                 .responds(405, Body::ERRORS)
-                .run(async |call| call.owner.seal.begin_root_generation(&call).await)
+                .run(async |call| begin_root_generation(&call.owner.seal, &call).await)
                 .delete(concat!($name, "-cancel"), "Cancel the attempt.")
                 .responds(405, Body::ERRORS)
-                .run(async |call| call.owner.seal.cancel_root_generation(&call)),
+                .run(async |call| cancel_root_generation(&call.owner.seal, &call)),
             Route::new(concat!($path, "/update"))
                 .write(concat!($name, "-update"), "Submit a key share.")
                 .takes(SHARE_REQUEST)
@@ -90,7 +92,7 @@ macro_rules! generation_routes {
                 .responds(405, Body::ERRORS)
                 .run(async |call| {
                     let given = GivenShare::of(&call.request, Purpose::RootToken)?;
-                    call.owner.seal.consent_to_root_token(&call, &given).await
+                    consent_to_root_token(&call.owner.seal, &call, &given).await
                 }),
         ]
     };
@@ -148,170 +150,167 @@ async fn in_vault_format(mut call: Call, handler: Handler<Call>) -> Result<Reply
     Ok(for_older_clients(response, absent).into())
 }
 
-impl Seal {
-    fn cancel_root_generation(&self, call: &Call) -> Result<Response> {
-        let generation = &mut lock(&self.consents).root_generation;
-        if generation
-            .as_ref()
-            .is_some_and(|now| now.is_hidden_from(call))
-        {
-            return Err(VaultError::Forbidden(PROTECTED));
+fn cancel_root_generation(seal: &Seal, call: &Call) -> Result<Response> {
+    let generation = &mut lock(&seal.consents).root_generation;
+    if generation
+        .as_ref()
+        .is_some_and(|now| now.is_hidden_from(call))
+    {
+        return Err(VaultError::Forbidden(PROTECTED));
+    }
+    if generation.as_ref().is_some_and(|now| now.is_being_made) {
+        return refuse_while_done();
+    }
+    *generation = None;
+    Ok(Response::default())
+}
+
+async fn root_generation_status(
+    seal: &Seal,
+    call: &Call,
+    one_time_password: &str,
+) -> Result<Response> {
+    let required = stored_seal_config(&call.session).await?.secret_threshold;
+    let consents = lock(&seal.consents);
+    let generation = consents.root_generation.as_ref();
+    let mut status = object(json!({
+        "started": generation.is_some(),
+        "progress": generation.map_or(0, |generation| generation.consent.count()),
+        "required": required,
+        "complete": false,
+        "otp": one_time_password,
+        "otp_length": ROOT_TOKEN_BYTES,
+    }));
+    if let Some(generation) = generation.filter(|now| !now.is_hidden_from(call)) {
+        status.insert("nonce".to_owned(), json!(generation.consent.nonce()));
+        status.insert("pgp_fingerprint".to_owned(), json!(""));
+    }
+    Ok(data(status))
+}
+
+async fn begin_root_generation(seal: &Seal, call: &Call) -> Result<Response> {
+    let (session, request) = (&call.session, &call.request);
+    let fields = Fields::of(request.body.as_ref());
+    if !fields.text("pgp_key")?.is_empty() {
+        return bad("pgp_key is not supported: provide an otp, or neither");
+    }
+    let mut one_time_password = Zeroizing::new(fields.text("otp")?);
+    let is_chosen = !one_time_password.is_empty();
+    if !is_chosen {
+        one_time_password = Zeroizing::new(random_text::<ROOT_TOKEN_BYTES>());
+    }
+    if one_time_password.len() != ROOT_TOKEN_BYTES {
+        return bad("OTP string has incorrect length");
+    }
+    // A password that the client supplied is not echoed.
+    let told = match is_chosen {
+        true => Zeroizing::default(),
+        false => one_time_password.clone(),
+    };
+    let required = stored_seal_config(session).await?.secret_threshold;
+    {
+        let mut consents = consents_to_begin(seal)?;
+        // An attempt without a token must not block one that has a token.
+        let has_token = call.owner.has_token;
+        (consents.root_generation).take_if(|now| has_token && !now.has_token && !now.is_being_made);
+        if consents.root_generation.is_some() {
+            return bad("root generation already in progress for this namespace");
         }
-        if generation.as_ref().is_some_and(|now| now.is_being_made) {
+        consents.root_generation = Some(RootGeneration {
+            consent: Consent::new(Purpose::RootToken, required),
+            one_time_password,
+            is_being_made: false,
+            is_for_dr: session.unsealed.dr_role.is_secondary(),
+            has_token,
+        });
+    }
+    tracing::info!("root token generation started");
+    root_generation_status(seal, call, &told).await
+}
+
+// Rejects shares with 400. Vault and OpenBao use 500 on the routes that need a token, which
+// makes their client send the same share again.
+async fn consent_to_root_token(seal: &Seal, call: &Call, given: &GivenShare) -> Result<Response> {
+    let (session, dr) = (&*call.session, &*call.owner.operation_tokens);
+    let (combined, count, required, one_time_password) = {
+        let mut consents = lock(&seal.consents);
+        let is_for_dr = session.unsealed.dr_role.is_secondary();
+        consents
+            .root_generation
+            .take_if(|begun| begun.is_for_dr != is_for_dr);
+        let Some(generation) = consents.root_generation.as_mut() else {
+            return bad("no root generation in progress");
+        };
+        if generation.is_being_made {
             return refuse_while_done();
         }
-        *generation = None;
-        Ok(Response::default())
-    }
-
-    async fn root_generation_status(
-        &self,
-        call: &Call,
-        one_time_password: &str,
-    ) -> Result<Response> {
-        let required = stored_seal_config(&call.session).await?.secret_threshold;
-        let consents = lock(&self.consents);
-        let generation = consents.root_generation.as_ref();
-        let mut status = object(json!({
-            "started": generation.is_some(),
-            "progress": generation.map_or(0, |generation| generation.consent.count()),
+        if generation.is_hidden_from(call) && given.nonce != generation.consent.nonce() {
+            return bad("incorrect nonce supplied");
+        }
+        let consent = &mut generation.consent;
+        let combined = consent.give(given)?;
+        generation.is_being_made = combined.is_some();
+        let password = generation.one_time_password.clone();
+        (combined, consent.count(), consent.required(), password)
+    };
+    let told = |progress: usize, masked: String| -> Value {
+        json!({
+            "started": true,
+            "nonce": given.nonce,
+            "progress": progress,
             "required": required,
-            "complete": false,
-            "otp": one_time_password,
-            "otp_length": ROOT_TOKEN_BYTES,
-        }));
-        if let Some(generation) = generation.filter(|now| !now.is_hidden_from(call)) {
-            status.insert("nonce".to_owned(), json!(generation.consent.nonce()));
-            status.insert("pgp_fingerprint".to_owned(), json!(""));
-        }
-        Ok(data(status))
-    }
+            "complete": progress == required,
+            "encoded_token": masked,
+            "pgp_fingerprint": "",
+        })
+    };
+    let Some(combined) = combined else {
+        return Ok(data(object(told(count, String::new()))));
+    };
+    let made = new_root_token(seal, session, &combined, dr).await;
+    end_root_generation(seal, &given.nonce, made.is_ok());
+    let masked = mask(&made.map_err(once_more)?, &one_time_password);
+    Ok(data(object(told(required, masked))))
+}
 
-    async fn begin_root_generation(&self, call: &Call) -> Result<Response> {
-        let (session, request) = (&call.session, &call.request);
-        let fields = Fields::of(request.body.as_ref());
-        if !fields.text("pgp_key")?.is_empty() {
-            return bad("pgp_key is not supported: provide an otp, or neither");
-        }
-        let mut one_time_password = Zeroizing::new(fields.text("otp")?);
-        let is_chosen = !one_time_password.is_empty();
-        if !is_chosen {
-            one_time_password = Zeroizing::new(random_text::<ROOT_TOKEN_BYTES>());
-        }
-        if one_time_password.len() != ROOT_TOKEN_BYTES {
-            return bad("OTP string has incorrect length");
-        }
-        // A password that the client supplied is not echoed.
-        let told = match is_chosen {
-            true => Zeroizing::default(),
-            false => one_time_password.clone(),
-        };
-        let required = stored_seal_config(session).await?.secret_threshold;
-        {
-            let mut consents = self.consents_to_begin()?;
-            // An attempt without a token must not block one that has a token.
-            let has_token = call.owner.has_token;
-            (consents.root_generation)
-                .take_if(|now| has_token && !now.has_token && !now.is_being_made);
-            if consents.root_generation.is_some() {
-                return bad("root generation already in progress for this namespace");
-            }
-            consents.root_generation = Some(RootGeneration {
-                consent: Consent::new(Purpose::RootToken, required),
-                one_time_password,
-                is_being_made: false,
-                is_for_dr: session.unsealed.dr_role.is_secondary(),
-                has_token,
-            });
-        }
-        tracing::info!("root token generation started");
-        self.root_generation_status(call, &told).await
-    }
-
-    // Rejects shares with 400. Vault and OpenBao use 500 on the routes that need a token, which
-    // makes their client send the same share again.
-    async fn consent_to_root_token(&self, call: &Call, given: &GivenShare) -> Result<Response> {
-        let (session, dr) = (&*call.session, &*call.owner.operation_tokens);
-        let (combined, count, required, one_time_password) = {
-            let mut consents = lock(&self.consents);
-            let is_for_dr = session.unsealed.dr_role.is_secondary();
-            consents
-                .root_generation
-                .take_if(|begun| begun.is_for_dr != is_for_dr);
-            let Some(generation) = consents.root_generation.as_mut() else {
-                return bad("no root generation in progress");
-            };
-            if generation.is_being_made {
-                return refuse_while_done();
-            }
-            if generation.is_hidden_from(call) && given.nonce != generation.consent.nonce() {
-                return bad("incorrect nonce supplied");
-            }
-            let consent = &mut generation.consent;
-            let combined = consent.give(given)?;
-            generation.is_being_made = combined.is_some();
-            let password = generation.one_time_password.clone();
-            (combined, consent.count(), consent.required(), password)
-        };
-        let told = |progress: usize, masked: String| -> Value {
-            json!({
-                "started": true,
-                "nonce": given.nonce,
-                "progress": progress,
-                "required": required,
-                "complete": progress == required,
-                "encoded_token": masked,
-                "pgp_fingerprint": "",
-            })
-        };
-        let Some(combined) = combined else {
-            return Ok(data(object(told(count, String::new()))));
-        };
-        let made = self.new_root_token(session, &combined, dr).await;
-        self.end_root_generation(&given.nonce, made.is_ok());
-        let masked = mask(&made.map_err(once_more)?, &one_time_password);
-        Ok(data(object(told(required, masked))))
-    }
-
-    // A step-down may have dropped the attempt. After a failure it accepts shares again.
-    fn end_root_generation(&self, nonce: &str, is_made: bool) {
-        let mut consents = lock(&self.consents);
-        let generation = &mut consents.root_generation;
-        if let Some(now) = generation
-            .as_mut()
-            .filter(|now| now.consent.nonce() == nonce)
-        {
-            now.is_being_made = false;
-            if is_made {
-                *generation = None;
-            }
+// A step-down may have dropped the attempt. After a failure it accepts shares again.
+fn end_root_generation(seal: &Seal, nonce: &str, is_made: bool) {
+    let mut consents = lock(&seal.consents);
+    let generation = &mut consents.root_generation;
+    if let Some(now) = generation
+        .as_mut()
+        .filter(|now| now.consent.nonce() == nonce)
+    {
+        now.is_being_made = false;
+        if is_made {
+            *generation = None;
         }
     }
+}
 
-    async fn new_root_token(
-        &self,
-        session: &Session,
-        combined: &[u8],
-        dr: &dyn OperationTokens,
-    ) -> Result<Zeroizing<String>> {
-        let refusal = "root generation aborted: unable to authenticate: unable to retrieve stored \
-                       keys: invalid key: failed to decrypt keys from storage";
-        must_open_seal(session, combined, refusal).await?;
-        if session.unsealed.dr_role.is_secondary() {
-            return dr.issue(session).await;
+async fn new_root_token(
+    seal: &Seal,
+    session: &Session,
+    combined: &[u8],
+    dr: &dyn OperationTokens,
+) -> Result<Zeroizing<String>> {
+    let refusal = "root generation aborted: unable to authenticate: unable to retrieve stored \
+                   keys: invalid key: failed to decrypt keys from storage";
+    must_open_seal(session, combined, refusal).await?;
+    if session.unsealed.dr_role.is_secondary() {
+        return dr.issue(session).await;
+    }
+    let salt = tokens::present_salt(session).await?;
+    let mut batch = session.batch();
+    // The shares were verified against this keyring.
+    batch.expect(KEYRING_PATH, Some(&session.unsealed.keyring_stored));
+    let token = tokens::put_root_token(&mut batch, &salt);
+    match seal.storage.commit(batch).await? {
+        Committed::Applied => {
+            tracing::info!("root token generation finished");
+            Ok(token)
         }
-        let salt = tokens::present_salt(session).await?;
-        let mut batch = session.batch();
-        // The shares were verified against this keyring.
-        batch.expect(KEYRING_PATH, Some(&session.unsealed.keyring_stored));
-        let token = tokens::put_root_token(&mut batch, &salt);
-        match self.storage.commit(batch).await? {
-            Committed::Applied => {
-                tracing::info!("root token generation finished");
-                Ok(token)
-            }
-            Committed::Conflict => bad(KEYRING_CHANGED),
-        }
+        Committed::Conflict => bad(KEYRING_CHANGED),
     }
 }
 

@@ -27,48 +27,46 @@ pub(crate) fn routes() -> Vec<Route> {
                 "rotate-root",
                 "Rotate the root key and keep the key shares.",
             )
-            .run(async |call| call.owner.rotate_root_key(&call.session).await),
+            .run(async |call| rotate_root_key(&call.owner, &call.session).await),
     ]
 }
 
-impl Seal {
-    // The key shares stay valid, and open the new root key.
-    async fn rotate_root_key(&self, session: &Session) -> Result<Option<Response>> {
-        let held = &session.unsealed;
-        let config = read_seal_config(session).await?;
-        let seal = self.seal_in_use(session).await?;
-        let batch = rotated(session, seal.as_ref(), &held.unseal_key, &config).await?;
-        let mut response = self
-            .storage
-            .finish(batch.queued_with(session), Response::default())
-            .await?;
-        if let Some(response) = response.as_mut().filter(|_| seal.is_some()) {
-            // The operator may retire the old wrapping key next.
-            response.warnings = self.storage.make_known().await;
-        }
-        Ok(response)
+// The key shares stay valid, and open the new root key.
+async fn rotate_root_key(owner: &Seal, session: &Session) -> Result<Option<Response>> {
+    let held = &session.unsealed;
+    let config = read_seal_config(session).await?;
+    let seal = owner.seal_in_use(session).await?;
+    let batch = rotated(session, seal.as_ref(), &held.unseal_key, &config).await?;
+    let mut response = owner
+        .storage
+        .finish(batch.queued_with(session), Response::default())
+        .await?;
+    if let Some(response) = response.as_mut().filter(|_| seal.is_some()) {
+        // The operator may retire the old wrapping key next.
+        response.warnings = owner.storage.make_known().await;
     }
+    Ok(response)
+}
 
-    /// Deletes the upgrade entries after [`UPGRADES_KEPT_FOR`]. They let a node follow a rotation
-    /// that it missed, but also an attacker who knows an old key.
-    pub(crate) async fn forget_upgrades(&self, session: &Session) {
-        #[derive(Default)]
-        struct Forgotten(AtomicBool);
-        let (held, Forgotten(is_done)) = (&session.unsealed, session.cache());
-        if held.since.elapsed() <= UPGRADES_KEPT_FOR || is_done.load(Ordering::Relaxed) {
-            return;
-        }
-        let Ok(names) = session.reader.list(UPGRADES).await else {
-            return;
-        };
-        let mut batch = Batch::new(&held.barrier);
-        batch.expect(KEYRING_PATH, Some(&held.keyring_stored));
-        names
-            .iter()
-            .for_each(|name| batch.delete(&format!("{UPGRADES}{name}")));
-        if names.is_empty() || matches!(self.storage.commit(batch).await, Ok(Committed::Applied)) {
-            is_done.store(true, Ordering::Relaxed);
-        }
+/// Deletes the upgrade entries after [`UPGRADES_KEPT_FOR`]. They let a node follow a rotation
+/// that it missed, but also an attacker who knows an old key.
+pub(super) async fn forget_upgrades(seal: &Seal, session: &Session) {
+    #[derive(Default)]
+    struct Forgotten(AtomicBool);
+    let (held, Forgotten(is_done)) = (&session.unsealed, session.cache());
+    if held.since.elapsed() <= UPGRADES_KEPT_FOR || is_done.load(Ordering::Relaxed) {
+        return;
+    }
+    let Ok(names) = session.reader.list(UPGRADES).await else {
+        return;
+    };
+    let mut batch = Batch::new(&held.barrier);
+    batch.expect(KEYRING_PATH, Some(&held.keyring_stored));
+    names
+        .iter()
+        .for_each(|name| batch.delete(&format!("{UPGRADES}{name}")));
+    if names.is_empty() || matches!(seal.storage.commit(batch).await, Ok(Committed::Applied)) {
+        is_done.store(true, Ordering::Relaxed);
     }
 }
 

@@ -13,6 +13,7 @@ use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 use serde_json::json;
 use zeroize::Zeroizing;
 
+use super::consent::consents_to_begin;
 use super::root_key::KEYRING_CHANGED;
 use super::{Call, Route};
 use crate::barrier::{KEYRING_PATH, random_bytes};
@@ -116,7 +117,7 @@ async fn challenge(call: Call) -> Result<Response> {
     let (session, begun) = (session_without_shares(&call).await?, Instant::now());
     let response = |challenge: &str| Ok(data(object(json!({"challenge": challenge}))));
     {
-        let current = &mut call.owner.consents_to_begin()?.seal_challenge;
+        let current = &mut consents_to_begin(&call.owner)?.seal_challenge;
         match current.as_ref().map(|it| (it.begun.elapsed(), &it.issued)) {
             Some((age, Some((_, challenge)))) if age < LIFETIME => return response(challenge),
             Some((age, None)) if age < RETRY_AFTER => {
@@ -137,7 +138,7 @@ async fn challenge(call: Call) -> Result<Response> {
     };
     let secret = Zeroizing::new([LABEL, &*random_bytes::<32>()].concat());
     let fresh = BASE64.encode(seal.seal(&secret).await?);
-    let current = &mut call.owner.consents_to_begin()?.seal_challenge;
+    let current = &mut consents_to_begin(&call.owner)?.seal_challenge;
     // Of several slow calls, the first to finish counts.
     let current = current.get_or_insert(SealChallenge {
         begun,

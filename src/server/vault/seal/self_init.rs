@@ -1,6 +1,7 @@
 //! Makes the state of a staging vault the first state of this node's cluster, in one step.
 
 use super::Seal;
+use super::init::{commit_first, may_init};
 use crate::barrier::{KEYRING_PATH, random_bytes};
 use crate::physical::timeline::EventKind;
 use crate::vault::Result;
@@ -24,12 +25,12 @@ impl Seal {
             }
         }
         let _guard = self.transition.lock().await;
-        self.may_init().await?;
+        may_init(self).await?;
         if self.backend.log().is_none() {
             let mut batch = Batch::new(&session.unsealed.barrier);
             batch.expect(KEYRING_PATH, None);
             (entries.into_iter()).for_each(|(key, value)| batch.put_plain(&key, value));
-            return self.commit_first(batch).await;
+            return commit_first(self, batch).await;
         }
         if 1 < self.storage.options().bootstrap_expect {
             entries.push((FORMING.to_owned(), MARK.to_vec()));

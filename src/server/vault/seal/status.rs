@@ -4,6 +4,8 @@ use std::sync::Mutex;
 
 use serde_json::{Map, Value};
 
+use super::join::is_join_interrupted;
+use super::phase::Cause;
 use super::{Seal, absence};
 use crate::physical::{Physical, Problem};
 use crate::seal::Progress;
@@ -14,6 +16,12 @@ use crate::vault::{Result, SealStatus, lock};
 const EMERGENCY: &str = "this node was opened by emergency unseal, and needs recovery keys after \
                          every restart: restore the key service, or configure a new seal and run \
                          `operator unseal -emergency -migrate`";
+const KEYS_REPLACED: &str = "this node sealed itself because its keys no longer open the storage, \
+                             which was restored or rekeyed: unseal it with the current key shares, \
+                             which after a restore are those of the snapshot or backup";
+const RESTORED: &str = "another cluster's snapshot was restored while this node was offline: unseal \
+                        it with the keys of that snapshot";
+const MIGRATION_PENDING: &str = "a seal migration is pending: run `operator unseal -migrate`";
 const INTERRUPTED: &str = "this node has a log but no keys, as after an interrupted join: a \
                            retry_join stanza that leads to its cluster resumes the join";
 
@@ -53,7 +61,7 @@ impl Seal {
     /// The stored seal configuration, or else the one from a join challenge.
     pub(crate) async fn seal_config(&self) -> Option<SealConfig> {
         let joined_by = || self.joiner.seal_config();
-        if let Some(successor) = &lock(&self.state).successor {
+        if let Some(successor) = lock(&self.state).phase.successor() {
             return Some(successor.seal_config());
         }
         // A removed member that rejoins needs the cluster's current shares.
@@ -73,7 +81,7 @@ impl Seal {
         let kind = self.seals().kind().to_owned();
         let unsealed = self.storage.keys();
         let state = lock(&self.state);
-        let progress = state.progress.as_ref();
+        let progress = state.phase.progress();
         // A member that was away takes the current shares or its own, and shows the current ones.
         let given = progress.map_or(0, Progress::count);
         let current = state.absence.seal().filter(|_| unsealed.is_none());
@@ -111,11 +119,16 @@ impl Seal {
     /// Why the node is sealed or cannot maintain its seal, with the remedy.
     pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> + use<> {
         let (is_sealed, is_awaiting) = (self.storage.is_sealed(), self.is_awaiting_storage());
-        let is_stranded = is_sealed && !self.joiner.has_challenge() && self.is_join_interrupted();
+        let is_stranded = is_sealed && !self.joiner.has_challenge() && is_join_interrupted(self);
         let failure = lock(&self.auto_seal).warning.clone();
-        let is_emergency = lock(&self.auto_seal).is_emergency && !is_sealed;
         let state = lock(&self.state);
-        let cause = state.cause.filter(|_| is_sealed && !is_awaiting);
+        let is_emergency = state.phase.opened_with().is_emergency;
+        let cause = match state.phase.cause().filter(|_| !is_awaiting) {
+            Some(Cause::KeysReplaced) => Some(KEYS_REPLACED),
+            Some(Cause::Restored(_)) => Some(RESTORED),
+            Some(Cause::MigrationPending) => Some(MIGRATION_PENDING),
+            Some(Cause::Start | Cause::Request) | None => None,
+        };
         let texts = [
             cause.map(str::to_owned),
             absence::warning(&state, is_sealed),
@@ -127,7 +140,7 @@ impl Seal {
     }
 
     pub(crate) fn join_status(&self) -> Map<String, Value> {
-        let is_catching_up = lock(&self.state).is_catching_up;
+        let is_catching_up = lock(&self.state).phase.is_catching_up();
         self.joiner.status(is_catching_up)
     }
 }

@@ -5,6 +5,7 @@
 //! waits to join is unsealed too.
 
 use super::Seal;
+use super::bootstrap::finish_bootstrap;
 use super::consent::must_open_seal;
 use super::unseal::{check_length, decode_share};
 use crate::barrier::random_bytes;
@@ -120,7 +121,7 @@ async fn create_cluster(seal: &Seal, force: bool) -> Result<()> {
     }
     let founded = seal.backend.bootstrap(*random_bytes()).await;
     founded.map_err(|error| has_state(&error.to_string()))?;
-    seal.finish_bootstrap(&keys, force).await
+    finish_bootstrap(seal, &keys, force).await
 }
 
 fn sealed() -> Result<()> {

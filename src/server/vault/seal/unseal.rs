@@ -5,9 +5,15 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use zeroize::Zeroizing;
 
 use super::absence::Opens;
+use super::auto_unseal::{check_migrate_option, maintain_seal, unwrap_or_advise};
+use super::bootstrap::open_without_keyring;
 use super::consent::WRONG_RECOVERY_KEY;
+use super::farewell::stop_if_due;
+use super::join::finish_join;
 use super::migration::refuse_own_migration;
 use super::opening::{OpenError, open_keyring};
+use super::phase::{Input, Phase};
+use super::successor::open_successor;
 use super::{Seal, absence, pending_rekey};
 use crate::barrier::{
     BarrierError, KEY_BYTES, KEYRING_PATH, RootKey, STORED_ROOT_KEY_PATH, UnsealKey,
@@ -40,7 +46,7 @@ impl Seal {
         emergency: bool,
     ) -> Result<SealStatus> {
         if request.reset {
-            return self.reset_unseal().await;
+            return reset_unseal(self).await;
         }
         let key = request.key.unwrap_or_default();
         if key.is_empty() {
@@ -48,11 +54,11 @@ impl Seal {
         }
         let share = decode_share(&key)?;
         absence::refresh_for_unseal(self).await;
-        if !lock(&self.state).has_shares() {
+        if !lock(&self.state).phase.has_shares() {
             self.joiner.renew_challenge(&self.seals()).await;
         }
         if !emergency {
-            self.check_migrate_option(request.migrate).await?;
+            check_migrate_option(self, request.migrate).await?;
         }
         if !self.initialized().await {
             return Err(VaultError::NotInitialized);
@@ -66,136 +72,27 @@ impl Seal {
                 return bad(NO_EMERGENCY_UNSEAL);
             }
         }
-        let taken = self.take_share(share, request.migrate, emergency).await;
+        let taken = take_share(self, share, request.migrate, emergency).await;
         if matches!(taken, Err(VaultError::BadRequest(_))) {
             absence::note_wrong_shares(self);
         }
         if taken? {
             self.storage.wait_until_serving().await;
             if request.migrate {
-                self.maintain_seal().await;
+                maintain_seal(self).await;
             }
         }
         Ok(self.seal_status().await)
     }
 
-    // Returns whether this share completed the unseal.
-    async fn take_share(
-        &self,
-        share: Zeroizing<Vec<u8>>,
-        migrate: bool,
-        emergency: bool,
-    ) -> Result<bool> {
-        let guard = self.transition.lock().await;
-        if !self.storage.is_sealed() || self.is_awaiting_storage() {
-            return Ok(false);
-        }
-        let joins = self.joiner.has_challenge();
-        // In HA-only mode a removed node must be unsealed before it can rejoin.
-        let holds_entries = self.backend.log().is_some();
-        if self.storage.is_removed() && !joins && holds_entries {
-            let text = "node was removed from a HA cluster: let it join again";
-            return internal(text);
-        }
-        lock(&self.state).wants_emergency = emergency;
-        let Some(combined) = self.provide(share).await? else {
-            return Ok(false);
-        };
-        let unseal_key = unseal_key(&combined)?;
-        let is_outdated = lock(&self.state).absence.seal().is_some();
-        if is_outdated && let Opens::Current(index) = absence::opens(self, &unseal_key).await {
-            lock(&self.auto_seal).may_migrate = migrate;
-            absence::catch_up(self, guard, unseal_key, index).await?;
-            return Ok(true);
-        }
-        let successor = lock(&self.state).successor.clone();
-        if let Some(successor) = successor {
-            self.open_successor(guard, unseal_key, &successor).await?;
-            return Ok(true);
-        }
-        let stored = self.backend.local().value(KEYRING_PATH).await?;
-        if joins && (stored.is_none() || self.storage.is_removed()) {
-            drop(guard);
-            self.finish_join(unseal_key).await?;
-        } else {
-            let local = self.backend.local();
-            let is_wrong = match emergency {
-                true => self
-                    .emergency_root_key(&*local, &unseal_key)
-                    .await?
-                    .is_none(),
-                false => match self.unwrap_or_advise(&*local).await? {
-                    Some(it) => !it.recovery_key(&*local).await?.matches(&combined),
-                    None => false,
-                },
-            };
-            if is_wrong {
-                return bad(format!("invalid key: {WRONG_RECOVERY_KEY}"));
-            }
-            drop(local);
-            lock(&self.auto_seal).may_migrate = migrate;
-            let former = pending_rekey::former_key(self, &unseal_key).await;
-            self.open(former.unwrap_or(unseal_key)).await?;
-        }
-        Ok(true)
-    }
-
-    async fn provide(&self, share: Zeroizing<Vec<u8>>) -> Result<Option<Zeroizing<Vec<u8>>>> {
-        let Some(config) = self.seal_config().await else {
-            // Report a failed read as such.
-            SealConfig::read(self.backend.local().as_ref()).await?;
-            let text = "no usable seal configuration in storage";
-            return Err(VaultError::Internal(text.to_owned()));
-        };
-        // A member takes its own shares or newer ones, whose thresholds may differ.
-        let current = lock(&self.state).absence.seal().cloned();
-        let mut configs = Vec::from_iter(current.into_iter().chain([config]));
-        configs.extend(pending_rekey::configs(self).await);
-        configs.sort_by_key(|config| config.secret_threshold);
-        let higher = configs.pop().expect("the node's own configuration");
-        let threshold = usize::from(higher.require_shares()?.secret_threshold);
-        let is_lower = |count| {
-            configs
-                .iter()
-                .any(|it| usize::from(it.secret_threshold) == count)
-        };
-        let early = {
-            let mut state = lock(&self.state);
-            let progress = state
-                .progress
-                .get_or_insert_with(|| Progress::new(threshold));
-            progress.set_threshold(threshold);
-            match progress.provide(share, uuid) {
-                Ok(Provided::Pending) if is_lower(progress.count()) => progress.combined(),
-                Ok(Provided::Pending) => None,
-                Ok(Provided::Complete(combined)) => return Ok(Some(combined)),
-                Err(error) => {
-                    return bad(format!(
-                        "invalid key: failed to compute combined key: {error}"
-                    ));
-                }
-            }
-        };
-        let Some(key) = early.as_ref().and_then(|it| UnsealKey::from_slice(it).ok()) else {
-            return Ok(None);
-        };
-        if matches!(absence::opens(self, &key).await, Opens::Neither)
-            && pending_rekey::former_key(self, &key).await.is_none()
-        {
-            return Ok(None);
-        }
-        lock(&self.state).progress = None;
-        Ok(early)
-    }
-
     /// Opens this node's storage and starts Raft. The caller holds the transition lock.
     pub(crate) async fn open(&self, unseal_key: UnsealKey) -> Result<()> {
         refuse_own_migration(self.backend.as_ref()).await?;
-        let (unsealed, peer_keys) = self.open_local(unseal_key).await?;
-        self.stop_if_due().await;
+        let (unsealed, peer_keys) = open_local(self, unseal_key).await?;
+        stop_if_due(self).await;
         let has_raft = self.backend.membership().is_some();
         if has_raft && peer_keys.keyring.is_empty() && self.backend.is_member() {
-            return self.open_without_keyring(unsealed).await;
+            return open_without_keyring(self, unsealed).await;
         }
         let installed = peer_keys.keyring.clone();
         let started = self.backend.start(peer_keys).await;
@@ -208,73 +105,184 @@ impl Seal {
         self.members.note_installed(&installed);
         Ok(())
     }
+}
 
-    /// As [`Self::open`], for a joiner that already runs Raft.
-    pub(crate) async fn open_joined(&self, unseal_key: UnsealKey) -> Result<()> {
-        let (unsealed, peer_keys) = self.open_local(unseal_key).await?;
-        let installed = peer_keys.keyring.clone();
-        self.backend.set_tls_keyring(peer_keys)?;
-        self.opened(unsealed);
-        self.members.note_installed(&installed);
-        Ok(())
+// Returns whether this share completed the unseal.
+async fn take_share(
+    seal: &Seal,
+    share: Zeroizing<Vec<u8>>,
+    migrate: bool,
+    emergency: bool,
+) -> Result<bool> {
+    let guard = seal.transition.lock().await;
+    if !seal.storage.is_sealed() || seal.is_awaiting_storage() {
+        return Ok(false);
     }
-
-    pub(crate) async fn open_local(&self, unseal_key: UnsealKey) -> Result<(Unsealed, PeerKeys)> {
-        let local = self.backend.local();
-        let stored = local.value(STORED_ROOT_KEY_PATH).await?;
-        let stored = stored.ok_or_else(|| {
-            VaultError::Internal("unable to retrieve stored keys: no stored keys found".to_owned())
-        })?;
-        let seals = self.seals();
-        let by_emergency = self.emergency_root_key(&*local, &unseal_key).await?;
-        let is_emergency = by_emergency.is_some();
-        let root_key = match by_emergency {
-            Some(root_key) => Ok(root_key),
-            None => match seals.unwrap_root_key(local.as_ref()).await? {
-                Some(unwrapped) => Ok(unwrapped.root_key),
-                None => unseal_key.open_root_key(&stored),
+    let joins = seal.joiner.has_challenge();
+    // In HA-only mode a removed node must be unsealed before it can rejoin.
+    let holds_entries = seal.backend.log().is_some();
+    if seal.storage.is_removed() && !joins && holds_entries {
+        let text = "node was removed from a HA cluster: let it join again";
+        return internal(text);
+    }
+    seal.apply(Input::Emergency(emergency));
+    let Some(combined) = provide(seal, share).await? else {
+        return Ok(false);
+    };
+    let unseal_key = unseal_key(&combined)?;
+    let is_outdated = lock(&seal.state).absence.seal().is_some();
+    if is_outdated && let Opens::Current(index) = absence::opens(seal, &unseal_key).await {
+        seal.apply(Input::KeyAccepted { migrate });
+        absence::catch_up(seal, guard, unseal_key, index).await?;
+        return Ok(true);
+    }
+    let successor = lock(&seal.state).phase.successor().cloned();
+    if let Some(successor) = successor {
+        open_successor(seal, guard, unseal_key, &successor).await?;
+        return Ok(true);
+    }
+    let stored = seal.backend.local().value(KEYRING_PATH).await?;
+    if joins && (stored.is_none() || seal.storage.is_removed()) {
+        drop(guard);
+        finish_join(seal, unseal_key).await?;
+    } else {
+        let local = seal.backend.local();
+        let is_wrong = match emergency {
+            true => emergency_root_key(seal, &*local, &unseal_key)
+                .await?
+                .is_none(),
+            false => match unwrap_or_advise(seal, &*local).await? {
+                Some(it) => !it.recovery_key(&*local).await?.matches(&combined),
+                None => false,
             },
         };
-        let root_key = match root_key {
-            Err(BarrierError::Authentication) => return wrong_shares(),
-            root_key => root_key.map_err(|error| {
-                VaultError::Internal(format!("unable to retrieve stored keys: {error}"))
-            })?,
-        };
-        match open_keyring(local.as_ref(), &root_key, unseal_key, &seals).await {
-            Ok(unsealed) => {
-                let peer_keys = self
-                    .members
-                    .keys_for_peers(local.as_ref(), &unsealed)
-                    .await?;
-                lock(&self.auto_seal).is_emergency = is_emergency;
-                Ok((unsealed, peer_keys))
-            }
-            Err(OpenError::WrongRootKey) if is_emergency => bad(OUTDATED_EMERGENCY_UNSEAL),
-            Err(OpenError::WrongRootKey) => bad("Unseal failed, invalid key"),
-            Err(OpenError::Other(error)) => Err(error),
+        if is_wrong {
+            return bad(format!("invalid key: {WRONG_RECOVERY_KEY}"));
         }
+        drop(local);
+        seal.apply(Input::KeyAccepted { migrate });
+        let former = pending_rekey::former_key(seal, &unseal_key).await;
+        seal.open(former.unwrap_or(unseal_key)).await?;
     }
+    Ok(true)
+}
 
-    /// The root key that `recovery_key` opens, if the operator asked for an emergency unseal.
-    pub(super) async fn emergency_root_key(
-        &self,
-        reader: &dyn Reader,
-        recovery_key: &UnsealKey,
-    ) -> Result<Option<RootKey>> {
-        if !lock(&self.state).wants_emergency {
+async fn provide(seal: &Seal, share: Zeroizing<Vec<u8>>) -> Result<Option<Zeroizing<Vec<u8>>>> {
+    let Some(config) = seal.seal_config().await else {
+        // Report a failed read as such.
+        SealConfig::read(seal.backend.local().as_ref()).await?;
+        let text = "no usable seal configuration in storage";
+        return Err(VaultError::Internal(text.to_owned()));
+    };
+    // A member takes its own shares or newer ones, whose thresholds may differ.
+    let current = lock(&seal.state).absence.seal().cloned();
+    let mut configs = Vec::from_iter(current.into_iter().chain([config]));
+    configs.extend(pending_rekey::configs(seal).await);
+    configs.sort_by_key(|config| config.secret_threshold);
+    let higher = configs.pop().expect("the node's own configuration");
+    let threshold = usize::from(higher.require_shares()?.secret_threshold);
+    let is_lower = |count| {
+        configs
+            .iter()
+            .any(|it| usize::from(it.secret_threshold) == count)
+    };
+    let early = {
+        let mut state = lock(&seal.state);
+        let Phase::Sealed(sealed) = &mut state.phase else {
             return Ok(None);
+        };
+        let progress = sealed
+            .progress
+            .get_or_insert_with(|| Progress::new(threshold));
+        progress.set_threshold(threshold);
+        match progress.provide(share, uuid) {
+            Ok(Provided::Pending) if is_lower(progress.count()) => progress.combined(),
+            Ok(Provided::Pending) => None,
+            Ok(Provided::Complete(combined)) => return Ok(Some(combined)),
+            Err(error) => {
+                return bad(format!(
+                    "invalid key: failed to compute combined key: {error}"
+                ));
+            }
         }
-        emergency::root_key(reader, recovery_key).await
+    };
+    let Some(key) = early.as_ref().and_then(|it| UnsealKey::from_slice(it).ok()) else {
+        return Ok(None);
+    };
+    if matches!(absence::opens(seal, &key).await, Opens::Neither)
+        && pending_rekey::former_key(seal, &key).await.is_none()
+    {
+        return Ok(None);
     }
+    seal.apply(Input::SharesDiscarded);
+    Ok(early)
+}
 
-    async fn reset_unseal(&self) -> Result<SealStatus> {
-        if !self.storage.is_sealed() {
-            return bad("vault is unsealed");
+/// As [`Seal::open`], for a joiner that already runs Raft.
+pub(super) async fn open_joined(seal: &Seal, unseal_key: UnsealKey) -> Result<()> {
+    let (unsealed, peer_keys) = open_local(seal, unseal_key).await?;
+    let installed = peer_keys.keyring.clone();
+    seal.backend.set_tls_keyring(peer_keys)?;
+    seal.opened(unsealed);
+    seal.members.note_installed(&installed);
+    Ok(())
+}
+
+pub(crate) async fn open_local(seal: &Seal, unseal_key: UnsealKey) -> Result<(Unsealed, PeerKeys)> {
+    let local = seal.backend.local();
+    let stored = local.value(STORED_ROOT_KEY_PATH).await?;
+    let stored = stored.ok_or_else(|| {
+        VaultError::Internal("unable to retrieve stored keys: no stored keys found".to_owned())
+    })?;
+    let seals = seal.seals();
+    let by_emergency = emergency_root_key(seal, &*local, &unseal_key).await?;
+    let is_emergency = by_emergency.is_some();
+    let root_key = match by_emergency {
+        Some(root_key) => Ok(root_key),
+        None => match seals.unwrap_root_key(local.as_ref()).await? {
+            Some(unwrapped) => Ok(unwrapped.root_key),
+            None => unseal_key.open_root_key(&stored),
+        },
+    };
+    let root_key = match root_key {
+        Err(BarrierError::Authentication) => return wrong_shares(),
+        root_key => root_key.map_err(|error| {
+            VaultError::Internal(format!("unable to retrieve stored keys: {error}"))
+        })?,
+    };
+    match open_keyring(local.as_ref(), &root_key, unseal_key, &seals).await {
+        Ok(unsealed) => {
+            let peer_keys = seal
+                .members
+                .keys_for_peers(local.as_ref(), &unsealed)
+                .await?;
+            seal.apply(Input::Emergency(is_emergency));
+            Ok((unsealed, peer_keys))
         }
-        lock(&self.state).progress = None;
-        Ok(self.seal_status().await)
+        Err(OpenError::WrongRootKey) if is_emergency => bad(OUTDATED_EMERGENCY_UNSEAL),
+        Err(OpenError::WrongRootKey) => bad("Unseal failed, invalid key"),
+        Err(OpenError::Other(error)) => Err(error),
     }
+}
+
+/// The root key that `recovery_key` opens, if the operator asked for an emergency unseal.
+pub(super) async fn emergency_root_key(
+    seal: &Seal,
+    reader: &dyn Reader,
+    recovery_key: &UnsealKey,
+) -> Result<Option<RootKey>> {
+    if !seal.storage.is_sealed() || !lock(&seal.state).phase.intent().is_emergency {
+        return Ok(None);
+    }
+    emergency::root_key(reader, recovery_key).await
+}
+
+async fn reset_unseal(seal: &Seal) -> Result<SealStatus> {
+    if !seal.storage.is_sealed() {
+        return bad("vault is unsealed");
+    }
+    seal.apply(Input::SharesDiscarded);
+    Ok(seal.seal_status().await)
 }
 
 /// Tries hex first, like Vault and OpenBao; scripts rely on that order.

@@ -401,9 +401,13 @@ async fn unseal_does_not_overwrite_a_restored_peer_keyring() {
     server.vault.tasks.stop();
     let stored = async || server.backend.local().value(PEER_KEYRING).await.unwrap();
     let (seal, held) = (&server.vault.seal, server.vault.storage.keys().unwrap());
-    let (keys, _) = seal.open_local(held.unseal_key.clone()).await.unwrap();
+    let (keys, _) = crate::vault::seal::open_local(seal, held.unseal_key.clone())
+        .await
+        .unwrap();
     let restored = stored().await;
-    let refused = seal.open_without_keyring(keys).await.unwrap_err();
+    let refused = crate::vault::seal::open_without_keyring(seal, keys)
+        .await
+        .unwrap_err();
     assert!(refused.to_string().contains("changed during the bootstrap"));
     assert!(restored.is_some() && stored().await == restored);
 }

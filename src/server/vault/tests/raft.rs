@@ -114,7 +114,6 @@ async fn policy_of_the_configuration_file_is_the_first_one() {
 #[tokio::test]
 async fn what_members_say_of_themselves_is_kept_where_it_matters() {
     let node = three().await;
-    let unsealed = node.vault.storage.keys().unwrap();
     let said = |zones: &[(&str, &str)]| -> Labels {
         let label = |zone: &str| Label {
             program: "0.1.0".to_owned(),

@@ -4,7 +4,6 @@ use std::fs::File;
 
 use super::peer_keyring::{leader, renewed};
 use super::*;
-use crate::physical::{Physical, Reader};
 use crate::vault::storage::Session;
 
 pub(super) async fn saved(node: &Node) -> File {
@@ -111,7 +110,6 @@ async fn restore_keeps_the_members_labels() {
             redundancy_zone: zone.to_owned(),
             ..Default::default()
         };
-        let keys = node.vault.storage.session().await.unwrap().unsealed;
         // The first step applies what is stored.
         node.vault
             .members
