@@ -20,7 +20,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use futures_util::stream;
-use holdfast_server::vault::snapshots::{self, save_variant};
+use holdfast_server::vault::snapshots::{self, KEY_SHARES, save_variant};
 use holdfast_server::vault::{RestoreOptions, SnapshotVariant};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
@@ -29,6 +29,7 @@ use hyper::header::{
 };
 use hyper::{StatusCode, Uri, Version};
 use tokio::sync::mpsc;
+use zeroize::Zeroizing;
 
 use super::body::{Body, BodyError};
 use super::errors::{self, Spelling};
@@ -190,12 +191,23 @@ pub(super) async fn load(router: &Router, call: Call, arrival: &Arrival) -> Repl
         Ok(call) => call,
         Err(reply) => return *reply,
     };
+    let shares = call.headers.get(KEY_SHARES).map(HeaderValue::as_bytes);
+    let shares = shares.map(|it| Zeroizing::new(String::from_utf8_lossy(it).into_owned()));
     let (token, Sent { archive, .. }) = match taken(router, call, arrival, true).await {
         Ok(taken) => taken,
         Err(reply) => return *reply,
     };
     let vault = Arc::clone(&router.vault);
-    match to_its_end(async move { vault.snapshot_load(token, archive).await }).await {
+    let loading = async move {
+        match vault.as_vault().zip(shares) {
+            Some((vault, shares)) => {
+                let token = token.as_deref().map(String::as_str);
+                snapshots::load_with_shares(vault, token, archive, &shares).await
+            }
+            None => vault.snapshot_load(token, archive).await,
+        }
+    };
+    match to_its_end(loading).await {
         Ok(response) => reply::logical(response),
         Err(error) => refused(&error),
     }

@@ -172,6 +172,14 @@ impl Client {
         self.stream(method, &path, body, length).await
     }
 
+    /// A client that also sends a secret in the header `name`.
+    pub fn with_secret(&self, name: &'static str, secret: &str) -> anyhow::Result<Self> {
+        let (mut client, mut value) = (self.clone(), HeaderValue::try_from(secret)?);
+        value.set_sensitive(true);
+        client.headers.insert(name, value);
+        Ok(client)
+    }
+
     /// Streams a request and returns at the response head.
     pub async fn stream(
         &self,

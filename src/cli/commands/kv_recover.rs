@@ -36,6 +36,11 @@ const POINT: &[Flag] = &[
 ];
 const FLAGS: &[Flag] = &[
     flag("snapshot", Name, "Snapshot file, or - for standard input"),
+    flag(
+        "unseal-key-file",
+        Name,
+        "File with the key shares of -snapshot, if they or its seal differ",
+    ),
     flag("recursive", Switch, "Also recover the secrets below KEY"),
     flag("dry-run", Switch, "Show what differs, and write nothing"),
 ];
@@ -54,6 +59,9 @@ fn run(call: &Call) -> Outcome {
         return Err(Exit::local(
             "pass one of -at, -index, -snapshot and -snapshot-id",
         ));
+    }
+    if call.text("unseal-key-file").is_some() && call.text("snapshot").is_none() {
+        return Err(Exit::local("-unseal-key-file needs -snapshot"));
     }
     Point::parse(call.text("at"), call.text("index")).map_err(Exit::local)?;
     match call.argument(0) {
@@ -116,7 +124,8 @@ fn begin_load(call: &Call, stop: &CancellationToken) -> anyhow::Result<(String, 
             response["data"]["at"].clone(),
         ));
     };
-    match Handle::current().block_on(send_to_load(&call.client, Path::new(file), stop)) {
+    let key_file = call.text("unseal-key-file").map(Path::new);
+    match Handle::current().block_on(send_to_load(&call.client, Path::new(file), key_file, stop)) {
         Err(error) if says(&error, "already loaded") => bail!(
             "{error}\nHint: `holdfast list {LOADED}` shows its ID, for -snapshot-id or for \
              `holdfast operator raft snapshot unload`"

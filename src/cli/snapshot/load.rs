@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::Args;
+use holdfast_server::vault::snapshots::KEY_SHARES;
 use hyper::Method;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
+use zeroize::Zeroizing;
 
 use super::meter::Meter;
 use super::transfer::{SENDING, whole};
@@ -21,6 +23,9 @@ pub struct Load {
     /// A snapshot archive of the same cluster, or - for standard input.
     #[arg(value_name = "FILE")]
     file: PathBuf,
+    /// A file with the snapshot's unseal or recovery keys, if the cluster's own do not open it.
+    #[arg(long, value_name = "FILE")]
+    unseal_key_file: Option<PathBuf>,
     #[command(flatten)]
     server: Connection,
 }
@@ -47,7 +52,13 @@ const STATUS_PAUSE: Duration = Duration::from_millis(200);
 /// The server's words, a broken connection, a file that cannot be read.
 pub async fn load(load: &Load) -> anyhow::Result<()> {
     let server = load.server.client()?;
-    let id = send_to_load(&server, &load.file, &CancellationToken::new()).await?;
+    let id = send_to_load(
+        &server,
+        &load.file,
+        load.unseal_key_file.as_deref(),
+        &CancellationToken::new(),
+    )
+    .await?;
     await_loaded(&server, &id).await?;
     println!("{id}");
     eprintln!("read a secret: holdfast kv get -snapshot-id={id} PATH");
@@ -67,8 +78,19 @@ pub async fn unload(flags: &Unload) -> anyhow::Result<()> {
 pub async fn send_to_load(
     server: &Client,
     name: &Path,
+    key_file: Option<&Path>,
     stop: &CancellationToken,
 ) -> anyhow::Result<String> {
+    let server = match key_file {
+        None => server.clone(),
+        Some(path) if path == name => bail!("the snapshot and its keys must be in different files"),
+        Some(path) => {
+            let shares = super::key_file::read(path)?;
+            anyhow::ensure!(!shares.is_empty(), "{} has no key share", path.display());
+            let shares = Vec::from_iter(shares.iter().map(|it| it.as_str()));
+            server.with_secret(KEY_SHARES, &Zeroizing::new(shares.join(",")))?
+        }
+    };
     let place = || format!("read {}", name.display());
     let file = File::open(super::source::input(name)?.path()).with_context(place)?;
     let length = file.metadata().with_context(place)?.len();

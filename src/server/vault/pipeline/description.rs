@@ -118,7 +118,12 @@ pub(super) fn add_headers(record: &mut Record, broker: &Broker, exchange: &Excha
         if !values.is_empty() {
             record.headers[name] = json!(values);
         }
-        if !header.hmac && !matches!(name.as_str(), "x-vault-token" | "authorization") {
+        if !header.hmac
+            && !matches!(
+                name.as_str(),
+                "x-vault-token" | "authorization" | "x-holdfast-key-shares"
+            )
+        {
             record.plain_headers.push(name.clone());
         }
     }

@@ -7,6 +7,9 @@ use crate::vault::backup::{AcceptedSnapshot, Proof, SnapshotSource, SnapshotVari
 use crate::vault::policies::Operation;
 use crate::vault::{Response, RestoreOptions, Vault, VaultError};
 
+/// The header of `snapshot-load` that has the snapshot's key shares.
+pub const KEY_SHARES: &str = "x-holdfast-key-shares";
+
 const SNAPSHOT: &str = "sys/storage/raft/snapshot";
 const SNAPSHOT_FORCE: &str = "sys/storage/raft/snapshot-force";
 const SNAPSHOT_LOAD: &str = "sys/storage/raft/snapshot-load";
@@ -87,7 +90,7 @@ impl Vault {
         spooled: File,
     ) -> Result<Response, VaultError> {
         self.may_restore(token, SNAPSHOT_LOAD).await?;
-        self.backups.load(spooled).await
+        self.backups.load(spooled, None).await
     }
 
     /// Checks that a snapshot can be loaded, before the client uploads gigabytes.
@@ -214,6 +217,17 @@ pub fn may_forward_options(vault: &Vault) -> Result<(), VaultError> {
             leader.node_id
         ))),
     }
+}
+
+/// As [`Vault::snapshot_load`], with the snapshot's key shares, separated by commas.
+pub async fn load_with_shares(
+    vault: &Vault,
+    token: Option<&str>,
+    spooled: File,
+    shares: &str,
+) -> Result<Response, VaultError> {
+    vault.may_restore(token, SNAPSHOT_LOAD).await?;
+    vault.backups.load(spooled, Some(shares)).await
 }
 
 /// Decrypts every entry of the archive that the unsealed `vault` has restored. It checks no token,

@@ -181,7 +181,7 @@ async fn one_is_loaded_at_a_time_until_it_is_unloaded() {
 async fn archive_of_others_is_refused_and_leaves_room_for_the_next() {
     let node = with_secrets().await;
     let foreign = node.load(spooled(ARCHIVE)).await;
-    let text = "the snapshot is not from this cluster: this cluster's keys cannot decrypt it";
+    let text = "the snapshot is not from this cluster: this cluster's keys cannot decrypt it. If it is from the other cluster of a DR pair, or newer than this cluster's volume images, give its key shares with -unseal-key-file";
     assert_eq!(refusal(foreign), text);
     let garbage = node.load(spooled(b"garbage")).await;
     assert!(matches!(garbage, Err(VaultError::Internal(_))));

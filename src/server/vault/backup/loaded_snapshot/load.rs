@@ -8,10 +8,12 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
 use super::entries::LoadedReader;
-use super::{LoadedSnapshot, Origin, refuse_second};
+use super::{LoadedSnapshot, Origin, refuse_second, shares};
+use crate::barrier::UnsealKey;
 use crate::depot::Depot;
 use crate::logical::{bad, data};
 use crate::vault::backup::archived::{Archived, OpeningEntries};
+use crate::vault::backup::external::is_own;
 use crate::vault::backup::restore::verified_archive;
 use crate::vault::backup::{Backups, Point};
 use crate::vault::seal::OpenError;
@@ -32,9 +34,11 @@ impl Backups {
         refuse_second(self.loaded_snapshot.present().as_deref())
     }
 
-    pub(crate) async fn load(&self, spooled: File) -> Result<Response> {
+    /// `shares` are for a snapshot that this node's keys and seal do not open.
+    pub(crate) async fn load(&self, spooled: File, shares: Option<&str>) -> Result<Response> {
+        let key = shares.map(shares::combined).transpose()?;
         let loaded = self.begin_load(|cluster| self.loaded_snapshot.begin(cluster, None))?;
-        match self.own_archive(spooled).await {
+        match self.own_archive(spooled, key).await {
             Ok(_) if !self.loaded_snapshot.holds(&loaded) => {
                 bad("the snapshot was unloaded while it was being verified")
             }
@@ -72,7 +76,7 @@ impl Backups {
                 return;
             };
             let own = match fetched {
-                Ok(spooled) => backups.own_archive(spooled).await,
+                Ok(spooled) => backups.own_archive(spooled, None).await,
                 Err(error) => bad(error.to_string()),
             };
             let Some(loaded) = loaded.upgrade() else {
@@ -141,14 +145,33 @@ impl Backups {
 
     /// Verifies an archive and finds its keys. The current keys lead to them if it is this
     /// cluster's, even if it predates a rotation or postdates a restore.
-    async fn own_archive(&self, spooled: File) -> Result<OwnArchive> {
+    async fn own_archive(&self, spooled: File, key: Option<UnsealKey>) -> Result<OwnArchive> {
         let archived = verified_archive(spooled, &Arc::default()).await?;
         if archived.archive.lost_ranges().is_some() {
             return bad("the snapshot is partial, so it can be restored but not loaded");
         }
         // Take the keys after the verification, so that they do not outlive a seal during it.
         let live = self.storage.session().await?;
-        let unsealed = own_keys(self.seal.reopen(&live.unsealed, &archived.opening).await)?;
+        let unsealed = match (self.verified_keys(&live, &archived).await, key) {
+            (Err(_), Some(key)) => shares::open(self, &live, &archived, key).await?,
+            (Err(VaultError::BadRequest(text)), None) => {
+                return bad(format!("{text}. {GIVE_SHARES}"));
+            }
+            (verified, _) => verified?,
+        };
+        Ok(OwnArchive { archived, unsealed })
+    }
+
+    async fn verified_keys(&self, live: &Session, archived: &Archived) -> Result<Arc<Unsealed>> {
+        let unsealed = own_keys(
+            self.seal
+                .reopen_or_unwrap(&live.unsealed, &archived.opening)
+                .await,
+        )?;
+        // Another cluster may use the same key service.
+        if !is_own(live, &unsealed) {
+            return bad(FOREIGN);
+        }
         let session = Session::new(Arc::new(archived.opening.clone()), Arc::clone(&unsealed));
         let check = async |state| {
             archived
@@ -157,11 +180,11 @@ impl Backups {
         };
         // After a seal migration, the server seals an earlier moment with the present seal.
         if let Err(error) = check(&session).await
-            && check(&live).await.is_err()
+            && check(live).await.is_err()
         {
             return bad(format!("{OTHER_SEAL}: {error}"));
         }
-        Ok(OwnArchive { archived, unsealed })
+        Ok(unsealed)
     }
 
     /// Extracts the entries in the background, until `loaded` is dropped or canceled.
@@ -181,6 +204,8 @@ impl Backups {
 
 const OTHER_SEAL: &str = "the snapshot is not from this cluster, or the seal of its time is no \
      longer configured";
+const GIVE_SHARES: &str = "If it is from the other cluster of a DR pair, or newer than this \
+     cluster's volume images, give its key shares with -unseal-key-file";
 const FOREIGN: &str =
     "the snapshot is not from this cluster: this cluster's keys cannot decrypt it";
 

@@ -7,6 +7,7 @@
 
 pub(super) mod entries;
 mod load;
+mod shares;
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime};
