@@ -331,12 +331,15 @@ operator: server harness
 
 ## Real servers in virtual time: REPLAY_SEEDS random plans, some with release 0.3.0, and then the
 ## sweep of every command that changes keys, seals or membership. REPLAY passes options.
-.PHONY: replay replay-sweep replay-short
+.PHONY: replay replay-ha-only replay-sweep replay-short
 replay: server harness
 	tests/compat/run.sh replay
 	$(JEPSEN) replay --seeds 0..5 jepsen/plans/*.plan jepsen/plans/*/*.plan
 	$(JEPSEN) replay --seeds $(or $(REPLAY_SEEDS),0..5000) --keep-going \
 	    --old-server target/compat/holdfast-0.3.0 $(REPLAY)
+
+replay-ha-only: server harness
+	$(JEPSEN) replay --ha-only --seeds $(or $(REPLAY_SEEDS),0..2000) --keep-going $(REPLAY)
 
 replay-sweep: server harness
 	$(JEPSEN) replay --sweep --keep-going $(REPLAY)
@@ -344,6 +347,7 @@ replay-sweep: server harness
 ## A few seeds twice, whose hashes must be equal, then the stored plans and two short sweeps.
 replay-short: unit-build
 	$(CHECKED_JEPSEN) replay --jobs 1 --seeds 0..3 --twice
+	$(CHECKED_JEPSEN) replay --jobs 1 --ha-only --seeds 0..4 --twice
 	$(CHECKED_JEPSEN) replay --jobs 1 jepsen/plans/*.plan jepsen/plans/sick/*.plan
 	$(CHECKED_JEPSEN) replay --jobs 1 --sweep jepsen/plans/*.sweep
 

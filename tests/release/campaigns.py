@@ -114,6 +114,7 @@ CAMPAIGNS = (
     Campaign("differential", uses=clients()),
     Campaign("openapi", uses=clients()),
     on_processes("server-mutants", ("jepsen/server-mutants/", *REPLAY)),
+    on_processes("replay-ha-only", REPLAY, SELF_INIT),
     on_processes("replay-sweep", REPLAY, SELF_INIT),
     on_processes("replay", (*REPLAY, "tests/compat/run.sh"), SELF_INIT),
     fuzzing("fuzz-storage", ("holdfast-storage",)),

@@ -13,6 +13,7 @@ use super::super::planner::Planner;
 use super::super::step::Action;
 use super::super::violation::{Undecided, Violation};
 use super::super::walk::Walk;
+use super::ha_only;
 use super::plan::{self, Plan, WRITER};
 use crate::scheduler;
 
@@ -75,15 +76,15 @@ pub fn drive() -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    runtime.block_on(async {
+    tokio::task::LocalSet::new().block_on(&runtime, async {
         let machine = Machine::scheduled(task.server.clone(), task.old_server.clone(), TIMEOUT);
-        let mut walk = Walk::new(&machine)?;
-        walk.has_writer = plan.clients.iter().any(|it| it == WRITER);
-        walk.workloads =
-            Vec::from_iter(plan.clients.iter().filter(|it| *it != WRITER).cloned()).join(",");
         let mut report = Report::default();
-        let outcome = follow(&mut walk, (&plan, &task), &mut report).await;
-        report.fault_count = walk.fault_count;
+        let mut walk = Walk::new(&machine)?;
+        let outcome = match plan.is_ha_only {
+            true => ha_only::run(&machine, plan.seed).await,
+            false => follow(&mut walk, (&plan, &task), &mut report).await,
+        };
+        report.fault_count = walk.fault_count + usize::from(plan.is_ha_only) * ha_only::FAULT_COUNT;
         report.ending = match outcome.map_err(anyhow::Error::downcast::<Violation>) {
             Ok(()) => Ending::Valid,
             Err(Ok(Violation { claim, detail, .. })) => Ending::Invalid {
@@ -110,6 +111,9 @@ async fn follow(
     (plan, task): (&Plan, &Task),
     report: &mut Report,
 ) -> anyhow::Result<()> {
+    walk.has_writer = plan.clients.iter().any(|it| it == WRITER);
+    walk.workloads =
+        Vec::from_iter(plan.clients.iter().filter(|it| *it != WRITER).cloned()).join(",");
     let (mut rng, mut planner) = (
         Rng::with_seed(plan.seed.rotate_left(32)),
         Planner::new(plan.seed),

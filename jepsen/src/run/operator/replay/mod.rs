@@ -7,6 +7,7 @@
 //! ```
 
 mod driver;
+mod ha_only;
 mod launch;
 mod plan;
 mod sweep;
@@ -45,6 +46,9 @@ pub struct Arguments {
     /// Run the plan that each of these seeds chooses, as in 0..100. With files, run those under each seed.
     #[arg(long, group = "runs", value_name = "A..B", value_parser = seeds)]
     seeds: Option<Range<u64>>,
+    /// With --seeds, run HA-only clusters over a stand-in for PostgreSQL instead of the operator's steps.
+    #[arg(long, requires = "seeds", conflicts_with_all = ["plans", "sweep"])]
+    ha_only: bool,
     /// Interrupt the last step of each plan at every effect. Default: the plans in jepsen/plans/sweep.txt.
     #[arg(long, group = "runs")]
     sweep: bool,
@@ -162,7 +166,7 @@ impl Campaign {
                 .map_err(anyhow::Error::from)
                 .and_then(|it| it.parse::<Plan>())
                 .and_then(|it| {
-                    (!it.actions.is_empty())
+                    (it.is_ha_only || !it.actions.is_empty())
                         .then_some(it)
                         .context("it has no step")
                 });
@@ -178,6 +182,13 @@ impl Campaign {
             plans.extend(listed.zip(1..).map(|(plan, seed)| Plan { seed, ..plan }));
         }
         match seeds.clone() {
+            Some(seeds) if self.arguments.ha_only => {
+                plans.extend(seeds.map(|seed| Plan {
+                    seed,
+                    is_ha_only: true,
+                    ..Plan::default()
+                }));
+            }
             Some(seeds) if plans.is_empty() => plans.extend(seeds.map(Plan::of_seed)),
             Some(seeds) => {
                 plans = seeds
@@ -254,6 +265,9 @@ impl Campaign {
         (tally.runs, tally.faults) = (tally.runs + 1, tally.faults + run.report.fault_count);
         match &run.report.ending {
             Ending::Valid if self.arguments.sweep => {}
+            Ending::Valid if plan.is_ha_only => {
+                eprintln!("seed {seed}: valid, hash {:016x}", run.hash)
+            }
             Ending::Valid => {
                 let planned: usize = run.plan.actions.iter().map(|it| it.faults.len()).sum();
                 let (reached, hash) = (run.report.fault_count, run.hash);
@@ -303,7 +317,7 @@ impl Campaign {
             let is_same = |run: &Run| matches!(&run.report.ending, Ending::Invalid { claim: it, .. } if it == claim);
             runs.find(is_same).map(|run| run.plan.clone())
         };
-        if !self.arguments.no_shrink && self.arguments.debug.is_none() {
+        if !self.arguments.no_shrink && !plan.is_ha_only && self.arguments.debug.is_none() {
             eprintln!("shrinking the plan of seed {seed}");
             for name in plan.clients.clone().iter().rev() {
                 let clients = plan

@@ -30,6 +30,8 @@ pub struct Plan {
     pub clients: Vec<String>,
     /// Without any, the seed chooses them too.
     pub actions: Vec<Action>,
+    /// Runs `ha_only` instead of any actions.
+    pub is_ha_only: bool,
 }
 
 impl Plan {
@@ -44,7 +46,7 @@ impl Plan {
         Self {
             seed,
             clients,
-            actions: Vec::new(),
+            ..Self::default()
         }
     }
 }
@@ -86,6 +88,9 @@ pub fn disturb(mut action: Action, model: &Model, planner: &mut Planner, rng: &m
 impl fmt::Display for Plan {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(formatter, "seed {}", self.seed)?;
+        if self.is_ha_only {
+            writeln!(formatter, "mode ha-only")?;
+        }
         if !self.clients.is_empty() {
             writeln!(formatter, "clients {}", self.clients.join(" "))?;
         }
@@ -106,6 +111,7 @@ impl FromStr for Plan {
             });
             match line.trim().split_once(' ') {
                 Some(("seed", seed)) => plan.seed = seed.trim().parse().with_context(place)?,
+                Some(("mode", "ha-only")) => plan.is_ha_only = true,
                 Some(("clients", names)) => {
                     plan.clients = names.split_whitespace().map(str::to_owned).collect();
                     let is_known = |it: &String| it == WRITER || WORKLOADS.contains(&it.as_str());
