@@ -208,7 +208,7 @@ impl Server {
             let entrance = Arc::clone(&entrance);
             listeners.spawn(serve(listener, entrance, stop.clone(), DRAIN_TIME_MAX));
         }
-        let opened = storage::open(&config, &board).await?;
+        let opened = storage::open(&config, &board, extras.is_drill).await?;
         opened.configure(extras.leader_priority, extras.stops_on_rollback);
         match refuse_migrating(opened.backend.as_ref()).await {
             // A restore may have emptied the table. Health says so, and the unseal checks again.

@@ -65,9 +65,13 @@ pub(super) fn seems_initialized(config: &Config) -> bool {
 ///
 /// # Errors
 /// A directory, file or database that cannot be used.
-pub(super) async fn open(config: &Config, board: &Arc<OpeningBoard>) -> anyhow::Result<Opened> {
+pub(super) async fn open(
+    config: &Config,
+    board: &Arc<OpeningBoard>,
+    is_drill: bool,
+) -> anyhow::Result<Opened> {
     let Some(shared) = &config.shared else {
-        let node = open_node(config, board).await?;
+        let node = open_node(config, board, is_drill).await?;
         return Ok(Opened {
             backend: Arc::clone(&node) as _,
             node: Some(node),
@@ -76,7 +80,7 @@ pub(super) async fn open(config: &Config, board: &Arc<OpeningBoard>) -> anyhow::
     };
     let (storage, database) = open_shared(shared).await?;
     let node = match config.has_raft {
-        true => Some(open_node(config, board).await?),
+        true => Some(open_node(config, board, is_drill).await?),
         false => None,
     };
     let own = PeerInfo {
@@ -134,12 +138,18 @@ async fn open_postgresql(_: &PostgresqlConfig) -> anyhow::Result<Shared> {
     anyhow::bail!("storage \"postgresql\": not in this build: rebuild with --features postgresql")
 }
 
-async fn open_node(config: &Config, board: &Arc<OpeningBoard>) -> anyhow::Result<Arc<RaftNode>> {
+async fn open_node(
+    config: &Config,
+    board: &Arc<OpeningBoard>,
+    is_drill: bool,
+) -> anyhow::Result<Arc<RaftNode>> {
     let (options, board) = (node_options(config)?, Arc::clone(board));
-    let node = tokio::task::spawn_blocking(move || RaftNode::open_watched(options, &board))
-        .await
-        .context("failed to open storage")?
-        .context("failed to open storage")?;
+    let node = tokio::task::spawn_blocking(move || {
+        holdfast_cluster::node::open_configured(options, &board, is_drill)
+    })
+    .await
+    .context("failed to open storage")?
+    .context("failed to open storage")?;
     let path = config.storage.path.as_deref();
     foreign::check_node(&node, path, config.shared.is_some()).await?;
     Ok(node)

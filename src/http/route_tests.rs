@@ -291,6 +291,7 @@ async fn paths_that_need_sudo_are_openbaos() {
             "/sys/storage/raft/drill",
             "/sys/storage/raft/lost-keys",
             "/sys/storage/raft/purge",
+            "/sys/storage/raft/rollback/acknowledge",
             "/sys/storage/raft/snapshot-at",
             "/sys/storage/raft/snapshot-auto/adopt/{name}",
             "/sys/storage/raft/snapshot-auto/config",

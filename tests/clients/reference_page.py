@@ -29,7 +29,7 @@ SECTIONS = [
     ("Lost, deleted and diverged entries", "recovery", "lost-keys|purge|verify"),
     ("Peer keys", "keys", "keyring.*"),
     ("Timeline and usage", "monitoring", "events|usage"),
-    ("HA-only mode", "ha-only", "bootstrap"),
+    ("HA-only mode", "ha-only", "bootstrap|rollback.*"),
 ]
 # The operations whose example shows more than their fields do.
 EXAMPLES = {

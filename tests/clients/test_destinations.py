@@ -167,6 +167,8 @@ def test_copy_has_none_of_the_moments_after_it_parted(single, fresh_cluster, tmp
     await_archived(single)
     config.write_text(config.read_text().replace("drill = true", ""))
     replicas.restart(copy.nodes[0], single.keys[:3])
+    copy.await_active()
+    replicas.post(copy, "sys/storage/raft/drill", enabled=False)
     await_windows(copy, 2)
     assert value_at(copy, at=shared) == "shared" and "outside" in fetch(copy, 400, at=parted)
 

@@ -120,19 +120,6 @@ def test_misplaced_setting_stops_the_server(fresh_cluster):
     assert "in the storage stanza" in holdfast("server", f"-config={node.config}", code=1)
 
 
-def test_one_member_with_the_setting_puts_the_cluster_in_drill_mode(fresh_cluster, tmp_path):
-    cluster = fresh_cluster()
-    node = cluster.standbys()[0]
-    plain = node.config.read_text()
-    node.config.write_text(plain.replace("  node_id", "  drill = true\n  node_id"))
-    replicas.restart(node, cluster.keys[:3])
-    cluster.await_active().await_warning(f'storage stanza of "{node.name}"')
-    assert "drill mode" in refusal(cluster, CONFIG, interval="1h", **local(tmp_path))
-    node.config.write_text(plain)
-    replicas.restart(node, cluster.keys[:3])
-    cluster.await_active().await_healthy()
-
-
 def test_superseded_primary_leaves_accounts_and_backups_to_its_successor(
     world, fresh_cluster, tmp_path
 ):

@@ -119,6 +119,9 @@ def ha_only(call, cluster, directory):
     node.start().unseal(cluster.keys[:3])
     call.cluster = cluster
     call("POST bootstrap", query="?force=true", node=node)
+    cluster.await_active()
+    call("GET rollback", node=node)
+    call("POST rollback/acknowledge", node=node)
 
 
 def lost_entries(call, cluster):

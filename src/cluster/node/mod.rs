@@ -29,7 +29,9 @@ pub mod stepped;
 #[doc(hidden)]
 pub mod fuzzing;
 
-pub use api::handle::{RaftNode, close, holds_only_elections, set_leader_priority};
+pub use api::handle::{
+    RaftNode, close, holds_only_elections, open_configured, set_leader_priority,
+};
 pub use data::directory::{DataDirectory, DirectoryError, former_name, holds_log, log_owner};
 pub use holdfast_node::directory::error::NodeError;
 pub use holdfast_node::directory::identity::{IdentityError, node_number};

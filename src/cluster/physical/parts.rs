@@ -65,6 +65,10 @@ pub trait Lifecycle: Physical {
 /// Changes and describes the members of a Raft cluster.
 pub trait Membership: Send + Sync {
     fn incarnation(&self) -> u64;
+    /// How often this cluster's ancestors were copied for a drill. Only nodes of one fork connect.
+    fn fork(&self) -> u32;
+    /// Stores the fork, which applies from the next start of Raft on.
+    fn keep_fork(&self, number: u32) -> Pending<'_, ()>;
     fn take_bootstrap_permit(&self) -> Pending<'_, bool>;
     fn note_storage_term(&self, term: u64);
     fn peers_file_error(&self) -> Option<String>;

@@ -98,6 +98,15 @@ macro_rules! bridge {
         }
 
         impl Membership for Foreign {
+            fn fork(&self) -> u32 {
+                0
+            }
+            fn keep_fork(&self, number: u32) -> Pending<'_, ()> {
+                match number {
+                    0 => Box::pin(ready(Ok(()))),
+                    _ => failed("this storage cannot join a copy that was made for a drill"),
+                }
+            }
             fn add_to_timeline(&self, _: EventKind, _: &str) {}
             $(fn $m(&self, $($ma: $mt),*) -> $mr { self.0.$m($($ma),*) })*
         }

@@ -147,6 +147,9 @@ impl Holder {
                 break;
             }
         }
+        if !queue.is_closed() {
+            tracing::warn!("another leader is writing to the storage, or it is in an older state");
+        }
         drop(holds);
         queue.close();
         while let Some(waiting) = queue.recv().await {

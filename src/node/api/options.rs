@@ -112,6 +112,7 @@ impl Options {
                 cluster_address: self.address.clone(),
                 api_address: self.api_address.clone(),
                 version: env!("CARGO_PKG_VERSION").to_owned(),
+                fork: 0,
             },
             credentials: Arc::new(tls),
             services: Arc::new(()),

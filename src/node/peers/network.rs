@@ -14,7 +14,7 @@ use crate::error::Error;
 use crate::lock::Lock;
 use crate::machine::StateMachine;
 use crate::transport::{Credentials, Hello, Services, Transport, TransportSettings};
-use crate::types::LogIndex;
+use crate::types::{ClusterId, LogIndex};
 
 /// What a node tells its peers about itself.
 #[derive(Clone)]
@@ -23,12 +23,15 @@ pub struct Advertised {
     pub api_address: String,
     /// The application defines this text.
     pub version: String,
+    /// Copies of a cluster that differ in this number refuse each other as foreign.
+    pub fork: u32,
 }
 
 impl Advertised {
     pub fn hello(&self, directory: &Directory) -> Hello {
+        let cluster = directory.contents().cluster.expect("the node has a log");
         Hello {
-            cluster: directory.contents().cluster.expect("the node has a log"),
+            cluster: forked(cluster, self.fork),
             node: directory.identity.id,
             name: directory.identity.name.clone(),
             incarnation: directory.identity.incarnation,
@@ -40,6 +43,12 @@ impl Advertised {
             membership_index: LogIndex(0),
         }
     }
+}
+
+/// The id under which a fork of `cluster` talks to its peers. Fork 0 is the cluster itself.
+#[must_use]
+pub fn forked(cluster: ClusterId, fork: u32) -> ClusterId {
+    ClusterId((u128::from_be_bytes(cluster.0) ^ u128::from(fork)).to_be_bytes())
 }
 
 /// What a node needs to open its cluster port. It drops this when it stops.

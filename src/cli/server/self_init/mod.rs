@@ -114,7 +114,7 @@ impl SelfInit {
 
     async fn attempt(&self, vault: &Vault) -> Result<(), Failure> {
         tracing::info!("self-initialization: running the requests on a temporary vault in memory");
-        let opened = storage::open(&self.config, &Arc::default()).await;
+        let opened = storage::open(&self.config, &Arc::default(), false).await;
         let opened = opened.map_err(Failure::of("the temporary vault did not open"))?;
         let staging = open_vault(&self.config, Arc::clone(&opened.backend), Arc::default());
         mark_staging(&staging);

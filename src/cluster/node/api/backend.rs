@@ -189,6 +189,14 @@ impl Membership for RaftNode {
         self.instance().directory.identity.incarnation.0
     }
 
+    fn fork(&self) -> u32 {
+        self.fork.locked().number
+    }
+
+    fn keep_fork(&self, number: u32) -> Pending<'_, ()> {
+        Box::pin(RaftNode::keep_fork(self, number))
+    }
+
     fn take_bootstrap_permit(&self) -> Pending<'_, bool> {
         Box::pin(async { self.instance().take_bootstrap_permit().await })
     }

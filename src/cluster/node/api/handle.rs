@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwap;
 use holdfast_formats::error::chain;
@@ -23,6 +23,7 @@ use crate::membership::PeerKeys;
 use crate::membership::placement::{PRIORITY_DEFAULT, handshake_text};
 use crate::node::data::anew::set_aside;
 use crate::node::data::directory::finish_reseed;
+use crate::node::data::fork::Fork;
 use crate::node::data::founding::clear_unfinished;
 use crate::node::options::NodeOptions;
 use crate::node::writes::error::{physical, refused};
@@ -42,6 +43,7 @@ pub struct RaftNode {
     /// What the layers above serve on the cluster port.
     pub(super) services: ForwardSlot,
     leader_priority: AtomicU32,
+    pub(super) fork: Mutex<Fork>,
     /// Keeps the directory locked between two incarnations.
     _lock: holdfast_node::directory::DirectoryLock,
 }
@@ -61,6 +63,14 @@ impl RaftNode {
         options: NodeOptions,
         board: &OpeningBoard,
     ) -> Result<Arc<Self>, NodeError> {
+        Self::open_as(options, board, false)
+    }
+
+    fn open_as(
+        options: NodeOptions,
+        board: &OpeningBoard,
+        is_drill: bool,
+    ) -> Result<Arc<Self>, NodeError> {
         let disk: Arc<dyn Disk> = match (&options.disk, &options.path) {
             (Some(disk), _) => Arc::clone(disk),
             (None, Some(_)) => Arc::new(RealDisk::new()),
@@ -70,7 +80,10 @@ impl RaftNode {
         let lock = holdfast_node::directory::lock(&*disk, path)?;
         finish_reseed(&*disk, path).map_err(NodeError::Directory)?;
         let instance = Instance::open(&options, (&disk, path, lock.clone()), None, board)?;
+        let has_cluster = instance.directory.contents().cluster.is_some();
+        let fork = Fork::at_start((&*disk, path), has_cluster, is_drill);
         Ok(Arc::new(Self {
+            fork: Mutex::new(fork.map_err(NodeError::Load)?),
             options,
             instance: ArcSwap::from_pointee(instance),
             services: ForwardSlot::default(),
@@ -177,7 +190,24 @@ impl RaftNode {
             cluster_address: self.options.cluster_address.clone(),
             api_address: self.options.api_address.clone(),
             version: handshake_text(&self.options.label, priority),
+            fork: self.fork.locked().number,
         }
+    }
+
+    pub(super) async fn keep_fork(&self, number: u32) -> Result<(), PhysicalError> {
+        let fork = Fork {
+            number,
+            ..*self.fork.locked()
+        };
+        let instance = self.instance();
+        let stored =
+            (instance.node).blocking(move |it| fork.store(&*it.directory.disk, &it.directory.path));
+        stored
+            .await
+            .map_err(physical)?
+            .map_err(|reason| PhysicalError::Refused { reason })?;
+        *self.fork.locked() = fork;
+        Ok(())
     }
 
     pub(super) fn endpoint(&self, keys: PeerKeys) -> Result<Endpoint, PhysicalError> {
@@ -269,6 +299,18 @@ pub async fn close(node: &RaftNode) {
 #[must_use]
 pub fn holds_only_elections(node: &RaftNode) -> bool {
     node.instance().holds_only_elections
+}
+
+/// As [`RaftNode::open_watched`], for a storage stanza with or without `drill = true`.
+///
+/// # Errors
+/// As [`RaftNode::open`].
+pub fn open_configured(
+    options: NodeOptions,
+    board: &OpeningBoard,
+    is_drill: bool,
+) -> Result<Arc<RaftNode>, NodeError> {
+    RaftNode::open_as(options, board, is_drill)
 }
 
 /// Sets the priority that `node` announces from its next unseal on.

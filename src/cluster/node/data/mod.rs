@@ -2,4 +2,5 @@
 
 pub(super) mod anew;
 pub(super) mod directory;
+pub(super) mod fork;
 pub(super) mod founding;

@@ -7,8 +7,7 @@ use crate::logical::{Access, Schema, Secondary, bad, data};
 use crate::vault::storage::outside::{DRILL, MARK};
 use crate::vault::{Response, Result, object};
 
-/// The feature level at which members honour drill mode.
-pub(crate) const LEVEL: u32 = 6;
+pub(crate) use crate::vault::storage::outside::DRILL_LEVEL as LEVEL;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![

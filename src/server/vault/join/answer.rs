@@ -175,7 +175,7 @@ impl Joiner {
         send(body).await
     }
 
-    /// Opens the leader's reply, and switches to tables if its cluster has.
+    /// Opens the leader's reply, and adopts its cluster's tables and fork.
     async fn accept(
         &self,
         unseal_key: &UnsealKey,
@@ -190,6 +190,11 @@ impl Joiner {
         {
             let enabled = log.enable_tables().await;
             enabled.map_err(|error| failed(error.to_string()))?;
+        }
+        if let Some(membership) = self.backend.membership() {
+            let fork = reply.get("fork").and_then(Value::as_u64).unwrap_or(0);
+            let kept = membership.keep_fork(u32::try_from(fork).map_err(|_| unexpected())?);
+            kept.await.map_err(|error| failed(error.to_string()))?;
         }
         Ok(grant)
     }

@@ -15,6 +15,7 @@ use crate::barrier::UnsealKey;
 use crate::discovery::{Host, Origin};
 use crate::physical::BoxFuture;
 use crate::vault::auto_seal::Seals;
+use crate::vault::members::drill::Expectation;
 use crate::vault::printable::{printable, shown};
 use crate::vault::storage::seal_config::SealConfig;
 use crate::vault::{AutoJoinTarget, JoinTarget, VaultError, lock, text_field};
@@ -195,9 +196,10 @@ impl Joiner {
             asked.spawn(async move { Step::Found(found(api, target).await.map_err(told)) });
         } else {
             let (node_id, seals) = (self.backend.node_id(), seals.clone());
+            let mode = Expectation::of(&self.storage);
             asked.spawn(async move {
                 let address = shown(&target.leader_api_addr);
-                let challenge = challenge(api, target, node_id, seals).await;
+                let challenge = challenge(api, target, node_id, seals, mode).await;
                 Step::Asked(address, challenge.map(Box::new).map_err(told))
             });
         }
@@ -237,6 +239,7 @@ async fn challenge(
     target: JoinTarget,
     server_id: String,
     seals: Seals,
+    mode: Expectation,
 ) -> Result<Challenge, (JoinFailure, String)> {
     let failed = |kind: JoinFailure, reason: &str| (kind, reason.to_owned());
     if target.leader_api_addr.is_empty() {
@@ -253,6 +256,8 @@ async fn challenge(
         let reason = "unexpected reply to the challenge";
         return Err(failed(JoinFailure::Protocol, reason));
     };
+    mode.check(&reply)
+        .map_err(|reason| failed(JoinFailure::Refused, reason))?;
     if seal_config.kind != seals.kind() {
         let reason = format!(
             "mismatching seal types between raft leader ({}) and follower ({})",

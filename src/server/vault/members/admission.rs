@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Map, Value, json};
 
-use super::{Members, Route, lineage};
+use super::{Members, Route, drill, lineage};
 use crate::logical::fairness::Source;
 use crate::logical::{Access, Body, Schema, Secondary, bad, data};
 use crate::membership::challenge::{Claim, SERVER_ID_BYTES_MAX};
@@ -84,6 +84,9 @@ impl Members {
             "challenge": BASE64.encode(challenge),
             "seal_config": config_json(&config),
         }));
+        if drill::is_drill(&self.storage) {
+            response.insert("drill".to_owned(), true.into());
+        }
         // The joiner calls the key service, so no unauthenticated request makes this node call it.
         if config.is_auto()
             && let Some(blob) = session.stored(RECOVERY_KEY).await?
@@ -110,6 +113,7 @@ impl Members {
         if let Err(error) = lineage::maintain(&self.storage, &self.storage.session().await?).await {
             tracing::debug!(%error, "failed to store the lineage; will retry");
         }
+        drill::store_mode(&self.storage).await?;
         tracing::info!(
             node_id = joiner.node_id,
             address = joiner.cluster_address,
@@ -132,6 +136,7 @@ impl Members {
         let since = unseal_key.seal(&member_since(membership_index, incarnation));
         let mut answer = object(json!({
             "cluster_id": hex::encode(cluster_id),
+        "fork": self.storage.fork(),
             "member_since_sealed": BASE64.encode(since),
             // The joiner learns the members' feature levels only after its first snapshot.
             "tables": self.backend.log().is_some_and(|it| it.has_enabled_tables()),
@@ -287,11 +292,13 @@ const CHALLENGE: Schema = Schema::new(
     "Challenge",
     "challenge    string!  A secret encrypted with the unseal key, in base64.
      seal_config  object!  The seal's type, shares and threshold.
+     drill        boolean  The cluster is in drill mode, so a node with drill = true may join it.
      wrapped_key  string   With an auto seal: the unseal key, encrypted by the seal, in base64.",
 );
 const ADMISSION: Schema = Schema::new(
     "Admission",
     "cluster_id          string   The Raft cluster's id.
+     fork                integer  Tells a copy for a drill from its original, which has the same id.
      peers               [Peer]   The members.
      tables              boolean  Whether the cluster keeps a large state in tables.
      tls_keyring_sealed  string   The cluster port's keys, encrypted with the unseal key, in base64.

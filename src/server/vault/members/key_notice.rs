@@ -110,7 +110,7 @@ async fn sign(storage: Weak<Storage>, anchor: PublicKey, channel: [u8; 32]) -> O
     let session = storage.local_session().await.ok()?;
     let lineage = Lineage::read(&storage, &session).await.ok()??;
     let json = serde_json::to_vec(&KeyNotice::of(&storage, &session).await?).ok()?;
-    lineage.sign(&anchor, &channel, &json)
+    lineage.sign(&anchor, &storage.in_fork(channel), &json)
 }
 
 /// The newest authentic notice from the other members and the addresses in `hints`.
@@ -134,7 +134,7 @@ pub(crate) async fn request(storage: &Storage, hints: Vec<String>) -> Option<Key
     let (mut deadline, mut notices) = (Instant::now() + TIMEOUT, Vec::new());
     while let Ok(Some(response)) = timeout_at(deadline, requests.next()).await {
         let notice = response.and_then(|(channel, signed)| {
-            let json = lineage::verify(cluster, &anchor, &channel, &signed)?;
+            let json = lineage::verify(cluster, &anchor, &storage.in_fork(channel), &signed)?;
             serde_json::from_slice::<KeyNotice>(json).ok()
         });
         if let Some(notice) = notice.filter(|notice| notice.seal.is_sound() && is_member(notice)) {

@@ -4,6 +4,7 @@ pub(super) mod admission;
 pub(super) mod advertisement;
 pub(super) mod autopilot_paths;
 mod autopilot_state;
+pub(super) mod drill;
 pub(super) mod forming;
 pub(super) mod key_notice;
 pub(super) mod labels;
@@ -85,6 +86,10 @@ impl Members {
         });
         let task = ("peer keyring", When::Unsealed, Wake::Every(TICK));
         tasks.spawn(task, self, |members, ()| Box::pin(members.maintain_keys()));
+        let task = ("drill mode", When::Unsealed, Wake::OnLeadership);
+        tasks.spawn(task, self, |members, is_kept| {
+            Box::pin(drill::maintain(members, is_kept))
+        });
         let task = ("cluster formation", When::Active, Wake::OnLeadership);
         tasks.spawn(task, self, |members, ()| Box::pin(members.finish_forming()));
     }

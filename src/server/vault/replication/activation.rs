@@ -13,6 +13,7 @@ use super::wire::{Ask, Greeting, Hello, Welcome, Wire, within};
 use super::{Replication, failed};
 use crate::logical::bad;
 use crate::peer::link::{Trust, check_advertised};
+use crate::vault::storage::Session;
 use crate::vault::{Result, VaultError};
 
 /// Several heartbeats, and enough for a handshake across the world.
@@ -56,7 +57,7 @@ impl Activation {
     /// Registers this cluster's certificate with the primary and points `edit` at it.
     /// Returns whether a promotion separates the primary's data from this cluster's.
     pub(super) async fn redeem(
-        self,
+        mut self,
         replication: &Replication,
         edit: &mut Edit<'_>,
     ) -> Result<bool> {
@@ -64,6 +65,8 @@ impl Activation {
         if own.certificate == self.upstream.certificate {
             return bad("the activation token was issued by this cluster");
         }
+        let is_drill = replication.storage.drill_problem().is_some();
+        self.upstream.attached_in_drill = is_drill.then(|| replication.storage.fork());
         let mut connected = replication
             .connect_to_primary(&self.upstream, self.identity.as_ref().unwrap_or(&own))
             .await;
@@ -89,7 +92,7 @@ impl Activation {
             .map_err(refused)?;
         edit.state.cluster_id = welcome.cluster_id;
         edit.state.upstream = Some(self.upstream);
-        edit.state.source = None;
+        (edit.state.source, edit.state.predecessor) = (None, None);
         edit.position.is_final = false;
         Ok(edit.state.epochs != welcome.epochs)
     }
@@ -125,6 +128,18 @@ pub(super) fn cluster_address(field: &str, text: &str) -> Result<String> {
 }
 
 impl Replication {
+    /// In drill mode a cluster contacts only a primary that an operator attached it to in that mode.
+    pub(super) async fn refuse_in_drill(
+        &self,
+        session: &Session,
+        upstream: &Upstream,
+    ) -> Result<()> {
+        if upstream.attached_in_drill == Some(self.storage.fork()) && !self.storage.is_staging() {
+            return Ok(());
+        }
+        self.storage.refuse_in_drill(session).await
+    }
+
     /// Tries all addresses at once and keeps the connection to the active node.
     pub(super) async fn connect_to_primary(
         &self,
@@ -132,7 +147,7 @@ impl Replication {
         identity: &Identity,
     ) -> Result<(Wire, Welcome)> {
         let session = self.storage.local_session().await?;
-        self.storage.refuse_in_drill(&session).await?;
+        self.refuse_in_drill(&session, upstream).await?;
         drop(session);
         let trust = identity.trusting([&upstream.certificate]);
         let hello = Hello {

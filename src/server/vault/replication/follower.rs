@@ -25,6 +25,7 @@ use crate::vault::{Result, VaultError, lock};
 
 /// Follows the primary for as long as this node is a secondary's active node.
 pub(super) async fn step(replication: &Replication) -> Result<()> {
+    replication.storage.note_standing(None);
     let activity = &replication.activity;
     let follows =
         || replication.storage.dr_role().is_secondary() && replication.storage.is_active();
@@ -167,7 +168,9 @@ impl Follower<'_> {
     /// The local view, if this node should still follow this primary.
     pub(super) async fn current(&self) -> Result<(Session, State)> {
         let session = self.replication.storage.local_session().await?;
-        self.replication.storage.refuse_in_drill(&session).await?;
+        self.replication
+            .refuse_in_drill(&session, &self.upstream)
+            .await?;
         let state = State::read(&session).await?;
         self.check(&state)?;
         Ok((session, state))

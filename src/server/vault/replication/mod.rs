@@ -30,7 +30,7 @@ use crate::vault::events::{Event, Subscriber};
 use crate::vault::seal::Seal;
 use crate::vault::storage::Storage;
 use crate::vault::storage::dr::Role;
-use crate::vault::tasks::{Tasks, Wake, When};
+use crate::vault::tasks::{TICK, Tasks, Wake, When};
 use crate::vault::{VaultError, VaultOptions, lock};
 pub(super) use access::{Admission, admit, has_operation_token};
 pub(super) use health::problem;
@@ -80,6 +80,10 @@ impl Replication {
             Wake::Every(retry::RETRY_INTERVAL),
         );
         tasks.spawn(task, self, |this, ()| Box::pin(follower::step(this)));
+        let task = ("DR announcements", When::Active, Wake::Every(2 * TICK));
+        tasks.spawn(task, self, |this, due| {
+            Box::pin(promotion::announce(this, due))
+        });
     }
 
     /// `replication_dr_mode` of `sys/health`.

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::activation::{RESPONSE_TIMEOUT, check_descent};
 use super::roles::{advertised_address, bare, become_primary, edit_for, warning};
-use super::state::{Edit, Identity, Position, Successor, changed};
+use super::state::{Edit, Identity, Position, State, Successor, changed};
 use super::wire::{Ask, Claim, Hello, Verdict, within};
 use super::{Call, Replication};
 use crate::logical::{bad, object};
@@ -19,6 +19,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a failover waits for a primary that is probably gone.
 const FAILOVER_TIMEOUT: Duration = Duration::from_millis(500);
+/// A primary that starts waits longer than this for its secondaries.
+const REPEAT_AFTER: Duration = Duration::from_secs(8);
 const CATCHING_UP: &str =
     "replication is still catching up, try again later or provide the \"force\" argument";
 const NOT_DEMOTED: &str =
@@ -64,7 +66,7 @@ pub(super) async fn promote(call: Call) -> Result<Response> {
     let mut text = match lossless {
         true => "This cluster is now the DR primary.".to_owned(),
         false => format!(
-            "This cluster is now the DR primary. It has none of the old primary's writes after index {index}; keep clients away from that cluster. Unless its status shows this one as its successor, it still acts on your databases and backups."
+            "This cluster is now the DR primary. It has none of the old primary's writes after index {index}; keep clients away from that cluster. It acts on your databases and backups until this cluster can reach it and its status shows a successor."
         ),
     };
     if rival.is_some() {
@@ -97,6 +99,8 @@ async fn ask(replication: &Replication, edit: &Edit<'_>, force: bool) -> Verdict
         };
     };
     let asking = async {
+        // The promotion of a drill must not stop production.
+        replication.storage.refuse_in_drill(&edit.session).await?;
         let identity = Identity::read(&edit.session).await?;
         let (mut wire, welcome) = replication.connect_to_primary(upstream, &identity).await?;
         check_descent(&edit.state, &welcome)?;
@@ -126,6 +130,43 @@ async fn ask(replication: &Replication, edit: &Edit<'_>, force: bool) -> Verdict
     })
 }
 
+/// Tells the former primary that this cluster has taken over. It may have been down at the time, or
+/// may come back from an older image, so this never ends. The task's state is when it is due.
+pub(super) async fn announce(replication: &Replication, due: &mut Option<Instant>) -> Result<()> {
+    let is_due = due.is_none_or(|it| it <= Instant::now());
+    if !is_due || replication.storage.dr_role() != Role::Primary {
+        return Ok(());
+    }
+    let session = replication.storage.local_session().await?;
+    let state = State::read(&session).await?;
+    let Some(predecessor) = &state.predecessor else {
+        return Ok(());
+    };
+    let identity = Identity::read(&session).await?;
+    drop(session);
+    let announcing = async {
+        let (mut wire, welcome) = replication
+            .connect_to_primary(predecessor, &identity)
+            .await?;
+        // A cluster that an operator has promoted since then is no longer the one that was replaced.
+        if welcome.has_claims && state.epochs.starts_with(&welcome.epochs) {
+            let claim = Claim {
+                epoch: None,
+                position: Position::default(),
+                force: true,
+            };
+            wire.send(&Ask::Claim(claim)).await?;
+            drop(wire.receive::<Verdict>().await?);
+        }
+        Result::<()>::Ok(())
+    };
+    match within(2 * RESPONSE_TIMEOUT, announcing).await {
+        Ok(()) => *due = Some(Instant::now() + REPEAT_AFTER),
+        Err(error) => tracing::debug!(%error, "failed to reach the former DR primary; will retry"),
+    }
+    Ok(())
+}
+
 /// The primary's decision on a claim. It is durable on return.
 pub(super) async fn decide(mut edit: Edit<'_>, from: &Hello, claim: &Claim) -> Result<Verdict> {
     if let Some(reason) = edit.state.superseded(Some(&from.secondary_id)) {
@@ -138,11 +179,13 @@ pub(super) async fn decide(mut edit: Edit<'_>, from: &Hello, claim: &Claim) -> R
         Role::Secondary => Err(NOT_DEMOTED.to_owned()),
         _ => Err("the primary has not been demoted".to_owned()),
     };
-    if verdict.is_ok() || claim.force {
-        edit.state.source.as_mut().ok_or_else(changed)?.successor = Some(Successor {
-            secondary_id: from.secondary_id.clone(),
-            raft_id: from.raft_id,
-        });
+    let successor = Some(Successor {
+        secondary_id: from.secondary_id.clone(),
+        raft_id: from.raft_id,
+    });
+    let source = edit.state.source.as_mut().ok_or_else(changed)?;
+    if (verdict.is_ok() || claim.force) && source.successor != successor {
+        source.successor = successor;
         edit.save().await?;
         tracing::warn!(
             id = from.secondary_id,

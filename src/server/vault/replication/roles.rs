@@ -90,7 +90,10 @@ pub(super) async fn become_primary(call: &Call, mut edit: Edit<'_>, address: Str
         secondaries,
         successor: None,
     });
-    edit.state.upstream = None;
+    if let Some(mut former) = edit.state.upstream.take().or(edit.state.halted.take()) {
+        former.attached_in_drill = None;
+        edit.state.predecessor = Some(former);
+    }
     (edit.state.halted, edit.state.is_discarding) = (None, false);
     edit.marks = Some(history::inherited(&edit.session, &edit.position).await?);
     edit.state.operation_tokens.clear();
@@ -209,6 +212,7 @@ pub(super) async fn secondary_token(call: Call) -> Result<Response> {
         secondary_id: id,
         addresses: call.owner.source_addresses(source),
         seeds: Vec::new(),
+        attached_in_drill: None,
         certificate: edit.identity().await?.certificate,
     };
     edit.save().await?;
@@ -264,7 +268,9 @@ pub(super) async fn generate_public_key(call: Call) -> Result<Response> {
 }
 
 pub(super) async fn enable_secondary(call: Call) -> Result<Response> {
-    call.storage.refuse_in_drill(&call.session).await?;
+    if call.storage.is_staging() {
+        call.storage.refuse_in_drill(&call.session).await?;
+    }
     let activation = Activation::decode(&Zeroizing::new(call.fields().text("token")?))?;
     let mut edit = edit_to_enable(&call).await?;
     activation.redeem(&call.owner, &mut edit).await?;
@@ -278,6 +284,11 @@ pub(super) async fn enable_secondary(call: Call) -> Result<Response> {
         (
             emergency::is_enabled(&*session.reader, &session.unsealed).await?,
             "Its emergency unseal ends, unless the primary has that enabled too.",
+        ),
+        (
+            call.storage.drill_problem().is_some(),
+            "It stays in drill mode. A secondary changes nothing outside, so end that mode now: \
+             otherwise it runs no database statement or snapshot schedule after a real failover.",
         ),
     ];
     edit.save_and_fence().await?;

@@ -10,7 +10,9 @@ use tokio_util::task::AbortOnDropHandle;
 use super::history::Mark;
 use super::keys::Keys;
 use super::scope::replicated_entries;
-use super::state::{Blob, Edit, Identity, Point, Position, Registration, Source, State, unix_ms};
+use super::state::{
+    Blob, Edit, Identity, Point, Position, Registration, Source, State, Upstream, unix_ms,
+};
 use super::status::Contact;
 use super::wire::{
     Ask, BATCH_BYTES, Claim, Greeting, Hello, Node, Poll, Round, Welcome, Wire, bytes_of,
@@ -139,6 +141,7 @@ impl Connection<'_> {
                 Ask::Claim(claim) => return self.decide(&claim).await,
                 Ask::Poll(poll) => poll,
             };
+            (self.replication.storage).note_standing(Some(&self.hello.secondary_id));
             let index = poll.position.point.index;
             let contact = Contact::new(&self.hello.node, index, poll.time_ms, last_round);
             lock(&self.replication.activity)
@@ -199,10 +202,13 @@ impl Connection<'_> {
             return Err(failed("the secondary's certificate is too large"));
         }
         let mut edit = Edit::begin(self.replication).await?;
+        let enrolled = certificate.clone();
         *self.registration(&mut edit.state)? = Registration {
             certificate,
             expires_ms: None,
         };
+        let is_predecessor = |it: &mut Upstream| it.certificate == enrolled;
+        edit.state.predecessor.take_if(is_predecessor);
         if let Some(source) = &mut edit.state.source {
             // A promoted cluster can enroll only after it has given up its own history.
             let raft_id = self.hello.raft_id;

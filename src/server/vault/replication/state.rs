@@ -44,6 +44,9 @@ pub(super) struct State {
     /// The operator has chosen to discard those writes, and no copy has arrived since.
     #[serde(default)]
     pub(super) is_discarding: bool,
+    /// The primary that this cluster took over from, and to which it announces that.
+    #[serde(default)]
+    pub(super) predecessor: Option<Upstream>,
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -101,6 +104,10 @@ pub(super) struct Upstream {
     /// `update_primary_addrs`, tried in addition.
     pub(super) seeds: Vec<String>,
     pub(super) certificate: Blob,
+    /// The fork of the secondary, if an operator attached it in drill mode. Only that fork may
+    /// follow the primary in drill mode, and so no copy of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) attached_in_drill: Option<u32>,
 }
 
 /// An index in the primary's log, and the digest of the replicated entries there.

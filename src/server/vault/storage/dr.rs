@@ -71,22 +71,6 @@ impl Role {
     }
 }
 
-/// Whether a cluster with this DR state is the one that serves its data's clients.
-pub(crate) fn is_in_charge(state: &[u8]) -> bool {
-    #[derive(Deserialize)]
-    struct State {
-        role: Role,
-        source: Option<Source>,
-    }
-    #[derive(Deserialize)]
-    struct Source {
-        successor: Option<serde::de::IgnoredAny>,
-    }
-    serde_json::from_slice(state).is_ok_and(|State { role, source }| {
-        !role.is_secondary() && source.is_none_or(|it| it.successor.is_none())
-    })
-}
-
 impl Storage {
     /// Whether this node runs the background work that writes client data.
     pub(crate) fn serves_clients(&self) -> bool {

@@ -83,6 +83,10 @@ impl Gossip for Hosts {
 }
 
 impl Hosts {
+    pub(super) fn is_own_drill(&self) -> bool {
+        self.own.get().is_some_and(|it| it.is_drill)
+    }
+
     fn recent(&self) -> BTreeMap<String, Heard> {
         let mut heard = lock(&self.peers).clone();
         heard.retain(|_, it| it.at.elapsed() < FRESH_FOR);

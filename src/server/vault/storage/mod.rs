@@ -14,6 +14,7 @@ pub(crate) mod outside;
 pub(crate) mod restore_status;
 pub(crate) mod seal_config;
 mod session;
+pub(crate) mod standing;
 mod tentative;
 mod unsealed;
 mod validity;
@@ -72,6 +73,7 @@ pub(crate) struct Storage {
     restore_epoch: AtomicU64,
     last_restore: Arc<Mutex<RestoreTrace>>,
     dr_turn: tokio::sync::Mutex<()>,
+    standing: Mutex<Option<standing::Standing>>,
     write_queues: WriteQueues,
     hosts: Arc<gossip::Hosts>,
     /// Self-initialization may discard this storage.
@@ -117,6 +119,7 @@ impl Storage {
             observed: Mutex::default(),
             last_restore: Arc::default(),
             dr_turn: tokio::sync::Mutex::default(),
+            standing: Mutex::default(),
             write_queues: WriteQueues::default(),
             hosts: Arc::default(),
             is_staging: AtomicBool::default(),

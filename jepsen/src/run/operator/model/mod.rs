@@ -97,7 +97,7 @@ pub struct Stored {
     pub seal: Seal,
     pub data: Data,
     pub dr: Replication,
-    /// A restore has put it in drill mode.
+    /// A restore or a stanza has put it in drill mode.
     pub is_drill: bool,
 }
 

@@ -107,6 +107,8 @@ impl Model {
             Step::CopyVolumes => cluster.has_drill_stanza = is_drill,
             _ => cluster.stored.is_drill |= is_drill,
         }
+        // The active node of Raft storage stores the mode of its stanza.
+        cluster.stored.is_drill |= cluster.has_drill_stanza && cluster.table.is_none();
     }
 }
 

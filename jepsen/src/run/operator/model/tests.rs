@@ -205,7 +205,7 @@ fn copy_excuses_the_original_unless_it_is_a_drill() {
         ("copy-volumes B A drill; kill B", false),
         ("rebuild B drill; restore B", false),
         ("rebuild B", true),
-        ("copy-volumes B A drill; end-drill B", true),
+        ("copy-volumes B A drill; end-drill B; end-drill B", true),
     ] {
         let mut model = after(&format!("init A; save A; {text}"));
         model.note_actors();

@@ -39,7 +39,7 @@ impl Operator<'_> {
         Ok(())
     }
 
-    /// Removes the stanza's setting from every node, or else ends the mode that a restore set.
+    /// Removes the stanza's setting from every node, or else ends the stored mode.
     pub(super) async fn end_drill(&self, at: usize) -> anyhow::Result<()> {
         if !self.cluster(at).has_drill_stanza {
             let body = json!({"enabled": false});

@@ -21,7 +21,7 @@ use crate::vault::backup::Backups;
 use crate::vault::backup::auto_snapshots::config::Config;
 use crate::vault::backup::auto_snapshots::{CONFIGS, read_config};
 use crate::vault::storage::Unsealed;
-use crate::vault::storage::dr::is_in_charge;
+use crate::vault::storage::standing::is_in_charge;
 use crate::vault::{Result, blocking, lock};
 
 /// The time between batches, which is about how much the loss of all nodes loses.
