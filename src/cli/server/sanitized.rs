@@ -35,8 +35,13 @@ pub(super) fn of(config: &Config, extras: &Extras) -> Value {
     match (config.has_raft, &config.shared) {
         (true, None) => shown["storage"]["raft"] = raft(config, extras),
         (true, Some(_)) => {
-            let on_rollback = if extras.stops_on_rollback == Some(true) { "stop" } else { "continue" };
-            shown["ha_storage"] = json!({"type": "raft", "raft": raft(config, extras), "on_rollback": on_rollback})
+            let on_rollback = if extras.stops_on_rollback == Some(true) {
+                "stop"
+            } else {
+                "continue"
+            };
+            shown["ha_storage"] =
+                json!({"type": "raft", "raft": raft(config, extras), "on_rollback": on_rollback})
         }
         (false, _) => {}
     }

@@ -92,6 +92,8 @@ pub trait Database: Send + Sync {
     fn prefer(&self, identity: &Identity);
     /// Makes later steps and seizes take effect only in the database that a survey named so.
     fn require(&self, identity: Option<&Identity>);
+    /// Makes later views fail unless their database matches `identity`.
+    fn require_of_views(&self, identity: Option<&Identity>);
     /// Closes the connections that exist now, because one of them leads to the wrong database.
     fn reconnect(&self);
 }

@@ -73,6 +73,7 @@ impl Views {
 
     async fn open(&self, record: &Record, is_first: bool) -> Opened {
         let (before, begun) = (self.epoch(), Instant::now());
+        self.history.prepare_view(record);
         let view = match is_first {
             true => self.storage.first_view().await,
             false => self.storage.picture().await,

@@ -37,6 +37,8 @@ pub(super) struct Identities {
     columns: Mutex<[&'static str; 4]>,
     /// `None` until the cluster chooses; the first host that accepts writes then serves.
     preferred: Mutex<Option<Identity>>,
+    /// The database outside which no view opens.
+    pub(super) of_views: Mutex<Option<Identity>>,
     /// Connections from before this moment are closed instead of reused.
     outdated: Mutex<Option<Instant>>,
 }
@@ -46,6 +48,7 @@ impl Identities {
         Arc::new(Self {
             columns: Mutex::new(COLUMNS.map(|it| it[0])),
             preferred: Mutex::default(),
+            of_views: Mutex::default(),
             outdated: Mutex::default(),
         })
     }
@@ -53,6 +56,11 @@ impl Identities {
     /// The first columns of a row for [`identity_in`], and then whether there is a replica.
     pub(super) fn columns(&self) -> String {
         self.columns.locked().join(", ")
+    }
+
+    /// The columns for [`identity_of`].
+    pub(super) fn identity_columns(&self) -> String {
+        self.columns.locked()[..3].join(", ")
     }
 
     /// Finds the expressions that work. Returns whether they have changed.
@@ -127,7 +135,10 @@ impl Ranking for Identities {
 }
 
 pub(super) fn identity_in(row: &Row) -> Identity {
-    let text = |column: usize| row.try_get::<_, String>(column).unwrap_or_default();
+    identity_of(|column| row.try_get(column).unwrap_or_default())
+}
+
+pub(super) fn identity_of(text: impl Fn(usize) -> String) -> Identity {
     Identity {
         system: text(0),
         timeline: u32::from_str_radix(&text(1), 16).unwrap_or(0),

@@ -156,7 +156,9 @@ impl Postgresql {
     async fn view(&self, permit: Option<Permit>) -> Result<Arc<dyn Reader>, PhysicalError> {
         let session = connection(&self.pictures).await?;
         let (sql, seen) = (Arc::clone(&self.sql), Arc::clone(&self.seen));
-        Ok(Arc::new(Picture::begin(session, permit, sql, seen).await?))
+        Ok(Arc::new(
+            Picture::begin(session, permit, sql, seen, &self.identities).await?,
+        ))
     }
 
     /// One statement; a connection whose answer is outstanding is closed, not kept.
@@ -432,6 +434,10 @@ impl Database for Postgresql {
     fn require(&self, identity: Option<&Identity>) {
         let condition = identity.map(|it| self.identities.condition(it));
         *self.condition.locked() = condition.unwrap_or_else(|| ANY_DATABASE.to_owned());
+    }
+
+    fn require_of_views(&self, identity: Option<&Identity>) {
+        *self.identities.of_views.locked() = identity.cloned();
     }
 
     fn reconnect(&self) {

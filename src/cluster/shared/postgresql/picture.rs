@@ -10,11 +10,14 @@ use tokio_postgres::{Row, SimpleQueryMessage};
 
 use super::super::database::{KEYRING_KEY, SEAL_CONFIG_KEY};
 use super::super::fence::{FENCE_KEY, Fence};
+use super::super::history::ELSEWHERE;
+use super::identity::{Identities, identity_of};
 use super::seen::Seen;
 use super::sql::{Place, Statements};
 use super::{Parameter, Trouble, timed, unavailable};
 use crate::physical::{BoxFuture, PhysicalError, Reader};
 use crate::types::{Pair, StoredValue};
+use holdfast_node::lock::Lock;
 
 pub(super) struct Picture {
     /// `None` once it failed.
@@ -36,6 +39,7 @@ impl Picture {
         permit: Option<OwnedSemaphorePermit>,
         sql: Arc<Statements>,
         seen: Arc<Seen>,
+        identities: &Identities,
     ) -> Result<Self, PhysicalError> {
         // Whoever gives up while it begins must not leave it open behind him: it
         // ends with the picture.
@@ -49,9 +53,14 @@ impl Picture {
             sql,
             seen,
         };
+        let required = identities.of_views.locked().clone();
+        let statement = match required {
+            Some(_) => &format!("{}, {}", picture.sql.picture, identities.identity_columns()),
+            None => &picture.sql.picture,
+        };
         let held = picture.session.get_mut();
         let begun = match held {
-            Some(session) => timed(session.simple_query(&picture.sql.picture)).await,
+            Some(session) => timed(session.simple_query(statement)).await,
             None => Ok(Vec::new()),
         };
         let begun = match begun {
@@ -61,12 +70,19 @@ impl Picture {
                 return Err(trouble.into());
             }
         };
-        let column = |index: usize| {
+        let text = |index: usize| {
             begun.iter().find_map(|message| match message {
-                SimpleQueryMessage::Row(row) => hex::decode(row.try_get(index).ok()??).ok(),
+                SimpleQueryMessage::Row(row) => row.try_get(index).ok()?,
                 _ => None,
             })
         };
+        let found = identity_of(|index| text(2 + index).unwrap_or_default().to_owned());
+        if required.is_some_and(|it| !it.matches(&found)) {
+            identities.reconnect(false);
+            let reason = ELSEWHERE.to_owned();
+            return Err(PhysicalError::Unavailable { reason });
+        }
+        let column = |index: usize| hex::decode(text(index)?).ok();
         picture.fence = column(0).unwrap_or_default();
         picture.seal_config = column(1).map(|it| Pair::new("", &it).stored());
         picture.epoch = Fence::epoch(&picture.fence);

@@ -29,6 +29,7 @@ mod unseal;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use crate::physical::PhysicalError;
 use crate::physical::parts::Lifecycle;
 use crate::vault::events::{Event, Subscriber};
 use crate::vault::join::Joiner;
@@ -157,6 +158,8 @@ impl Seal {
         } else if let Some(held) = self.storage.keys()
             && !follow_successor(self, &held).await
             && let Err(error) = self.follow_storage().await
+// Health reports a database that is down or wrong.
+&& !matches!(error, VaultError::Physical(PhysicalError::Unavailable { .. }))
         {
             tracing::warn!(%error, "failed to check the keyring in storage");
         }

@@ -74,7 +74,7 @@ pub async fn run(machine: &Machine, seed: u64) -> anyhow::Result<()> {
         let url = stand_in::listen(&run.stand_in, host_count).await?;
         let on_rollback = if stops { "stop" } else { "continue" };
         run.preambles.push(format!(
-            "storage \"postgresql\" {{\n  connection_url = {url:?}\n  on_rollback = {on_rollback:?}\n}}\nha_storage"
+            "storage \"postgresql\" {{\n  connection_url = {url:?}\n  max_connect_retries = 0\n  on_rollback = {on_rollback:?}\n}}\nha_storage"
         ));
     }
     let outcome = async {

@@ -57,7 +57,12 @@ impl Transaction {
                         .flat_map(|it| format!("{it:02x}").into_bytes())
                         .collect()
                 };
-                one_row([FENCE, SEAL_CONFIG].map(|key| (TEXT, table.get(key).map(digits))))
+                let values = [FENCE, SEAL_CONFIG].map(|key| table.get(key).map(digits));
+                let identity = database.identity.clone().map(|it| Some(it.into()));
+                let identity = identity
+                    .into_iter()
+                    .filter(|_| sql.contains("current_database"));
+                one_row(values.into_iter().chain(identity).map(|it| (TEXT, it)))
             }
             _ if sql.ends_with("FOR UPDATE") => {
                 database.locked_by = table.contains_key(FENCE).then_some(session);
