@@ -202,8 +202,7 @@ impl Server {
         let register = |pod| Registration::start(pod, before.initialized);
         let registration = extras.pod.map(register);
         let entrance = Entrance::before_with_seal(before, extras.seals.kind());
-        let stop = CancellationToken::new();
-        let mut listeners = JoinSet::new();
+        let (stop, mut listeners) = (CancellationToken::new(), JoinSet::new());
         for listener in bound {
             let entrance = Arc::clone(&entrance);
             listeners.spawn(serve(listener, entrance, stop.clone(), DRAIN_TIME_MAX));

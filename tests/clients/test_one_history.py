@@ -1,6 +1,7 @@
 """HA-only mode beside copies of its database: dumps, streaming replicas and old primaries."""
 
 import contextlib
+import json
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -99,13 +100,18 @@ def restart(node, keys):
     node.start().unseal(keys[:2])
 
 
-def test_node_on_a_restored_dump_cannot_join(stack, tmp_path):
+@pytest.mark.parametrize("has_run_a_drill", [False, True])
+def test_node_on_a_restored_dump_cannot_join(stack, tmp_path, has_run_a_drill):
     site = Site(stack, tmp_path, "pgbouncer")
     source, programs = site.old.url.partition("?")[0], site.old.programs
     dump = subprocess.run([programs / "pg_dump", source], capture_output=True, check=True).stdout
     site.old.query("CREATE DATABASE scratch")
     scratch = source.removesuffix("postgres") + "scratch"
     subprocess.run([programs / "psql", "-qX", scratch], input=dump, capture_output=True, check=True)
+    if has_run_a_drill:
+        term = "jsonb_set(convert_from(value, 'UTF8')::jsonb, '{term}', '99')::text"
+        later = f"UPDATE openbao_kv_store SET value = convert_to({term}, 'UTF8') WHERE key = 'fence'"
+        subprocess.run([programs / "psql", "-qX", scratch, "-c", later], check=True)
 
     node = SharedNode("node4", tmp_path, stanza(scratch + "?sslmode=disable"))
     site.cluster.nodes.append(node)
@@ -246,3 +252,48 @@ def test_read_costs_one_transaction_and_no_query_for_the_checks(stack, tmp_path)
     statements = log.count("statement: ") + log.count("execute <unnamed>")
     # BEGIN with the fence, and ROLLBACK. The rest is the background work of three nodes.
     assert 2 * reads <= statements < 2 * reads + 150 * (seconds + 1), (statements, seconds)
+
+
+def test_stop_of_one_member_holds_while_that_member_is_down(stack, tmp_path):
+    site = Site(stack, tmp_path, "hosts")
+    cluster, strict = site.cluster, site.cluster.standbys()[0]
+    text = strict.config.read_text()
+    strict.config.write_text(text.replace("  connection_url", 'on_rollback = "stop"\n connection_url'))
+    restart(strict, cluster.keys)
+    time.sleep(4)
+    strict.kill()
+    time.sleep(6)
+    site.lose_a_revocation()
+    site.fail_over()
+    for node in cluster.living:
+        node.await_outage("because of on_rollback")
+
+
+def test_drill_from_an_image_does_not_write_to_the_original_database(stack, tmp_path):
+    site = Site(stack, tmp_path, "pgbouncer")
+    image = site.cluster.standbys()[0]
+    site.write("secret", "production")
+    image.stop()
+    image.config.write_text(image.config.read_text().replace("  node_id", "drill = true\n node_id"))
+    peers = [{"id": image.name, "address": image.cluster_address}]
+    (image.data / "raft").mkdir(exist_ok=True)
+    (image.data / "raft" / "peers.json").write_text(json.dumps(peers))
+    image.start().unseal(site.cluster.keys[:2])
+    await_that("a refusal", lambda: "failed to take over the storage" in image.log.read_text())
+    image.await_outage("may reach the database of its original")
+    image.kill()
+    site.write("secret", "later")
+    assert site.values("secret") == ["later"] * 2
+
+
+def test_token_that_was_revoked_before_an_outage_cannot_seal(stack, tmp_path):
+    site = Site(stack, tmp_path, "hosts")
+    node = site.cluster.await_active()
+    token = call(node, site.root, "POST", "auth/token/create")["auth"]["client_token"]
+    for it in (token, site.root):
+        assert node.request("GET", "sys/metrics", it).ok
+    call(node, site.root, "POST", "auth/token/revoke", token=token)
+    time.sleep(5)
+    site.old.kill()
+    assert node.request("PUT", "sys/seal", token, timeout=60).status_code == 503
+    assert node.request("PUT", "sys/seal", site.root, timeout=60).status_code == 204

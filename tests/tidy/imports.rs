@@ -89,7 +89,10 @@ const TABLE: &[(&str, &[&str])] = &[
             "PhysicalError",
         ],
     ),
-    ("shared", &["types", "physical", "membership"]),
+    (
+        "shared",
+        &["types", "physical", "membership", "clock", "lock"],
+    ),
     (
         "vault",
         &[

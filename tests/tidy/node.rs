@@ -163,7 +163,7 @@ fn no_struct_owns_too_much() {
 #[test]
 fn storage_traits_have_no_defaults() {
     let mut parts = sources("src/cluster/physical");
-    parts.retain(|file| file.path == "parts.rs");
+    parts.retain(|file| file.path == "parts");
     let code = product_code_of(&parts[0].text);
     let traits = Vec::from_iter(code.match_indices("pub trait "));
     assert_eq!(traits.len(), 4);
@@ -175,8 +175,8 @@ fn storage_traits_have_no_defaults() {
 
 #[test]
 fn server_asks_storage_for_a_part_and_not_for_its_role() {
-    // These files have released functions that take a `Backend`.
-    let released = ["mod.rs", "seal/migration.rs"];
+    // This module has a released function that takes a `Backend`.
+    let released = ["seal::migration"];
     let mut all = sources(SERVER);
     all.retain(|file| !released.contains(&file.path.as_str()));
     let names_role = |file: &&TextFile| {

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant, SystemTime};
 use arc_swap::ArcSwapOption;
 use tokio::sync::watch;
 
-use super::database::{Database, KEYRING_KEY};
+use super::database::{Database, Identity, KEYRING_KEY};
 use super::fence::{Claimant, FENCE_KEY, Fence};
 use super::history::DatabaseHistory;
 use super::monitor::{self, Monitor, STOPPED};
-use super::record::Position;
+use super::record::{Position, Record};
 use super::reports::WithReports;
 use super::view::{DeferredView, Views};
 use super::writer::Writer;
@@ -493,18 +493,32 @@ impl History for SharedBackend {
             let mut step = Transaction::default();
             step.operations.push(Operation::Delete { key });
             self.commit(step).await?;
-            let stamp = (self.inner.claimant().cluster, self.writer()?.position());
+            let database = self.inner.history.local().await?.database;
+            let stamp = (
+                self.inner.claimant().cluster,
+                self.writer()?.position(),
+                database,
+            );
             Ok(serde_json::json!(stamp).to_string())
         })
     }
 
     fn has_stamp<'a>(&'a self, stamp: &'a str) -> Pending<'a, bool> {
         Box::pin(async move {
-            let stamp = serde_json::from_str::<(String, Position)>(stamp).ok();
-            let found = self.inner.present_fence().await?.zip(stamp);
-            Ok(found.is_some_and(|(fence, (cluster, position))| {
-                fence.cluster == cluster && position <= Position::of(Some(&fence))
-            }))
+            let stamp = serde_json::from_str::<(String, Position, Identity)>(stamp);
+            let Ok((cluster, position, database)) = stamp else {
+                return Ok(false);
+            };
+            let record = Record::of(database);
+            let survey = self.inner.history.survey(&record).await?;
+            let fence = survey.fence.as_deref().map(Fence::parse).transpose()?;
+            // A drill on a copy goes on in a later term.
+            let has_step = |it: Fence| {
+                it.cluster == cluster
+                    && it.term == position.term
+                    && position.sequence <= it.sequence
+            };
+            Ok(record.database.matches(&survey.identity) && fence.is_some_and(has_step))
         })
     }
 

@@ -36,6 +36,9 @@ pub(super) const ABANDONED: &str = "this node reaches a database that its cluste
 pub(super) const ELSEWHERE: &str = "this node reaches another database than its cluster uses, such \
     as a copy or an old primary: correct its storage stanza. The cluster moves to another database \
     when a majority of the voters reach it";
+pub(super) const ORIGINAL: &str = "this node was started with drill = true from a member's files, and \
+    may reach the database of its original: remove the setting from a member of production. For a \
+    drill, restore the database elsewhere, empty the raft directory and force a bootstrap";
 const BEHIND: &str = "the database that this node reaches lacks acknowledged writes, and the \
     cluster has not accepted that: see sys/health";
 
@@ -129,7 +132,7 @@ impl DatabaseHistory {
         });
         if reached
             .as_ref()
-            .is_some_and(|it| !record.database.matches(&it.0))
+            .is_some_and(|it| !record.database.matches(&it.0) && !self.has_old_leader())
         {
             self.reconnect();
         }
@@ -140,6 +143,9 @@ impl DatabaseHistory {
     /// A node that was down during a failover has a record that names the old primary. If that
     /// runs again, it may have only peer keys that the members no longer accept.
     fn preferred(&self, record: &Record) -> Identity {
+        if self.has_old_leader() {
+            return Identity::default();
+        }
         let has_leader = |raft: &Arc<dyn Lifecycle>| raft.leadership().borrow().leader.is_some();
         let mut since = self.leaderless_since.locked();
         if !self.is_running() || self.raft.as_ref().is_none_or(has_leader) {
@@ -156,9 +162,9 @@ impl DatabaseHistory {
         }
     }
 
-    /// Without a replica the mark lags, so only the identity keeps a view out of a fresh copy.
+    /// The mark does not keep a view out of a copy that is fresh, or that a drill has written to.
     pub(super) fn prepare_view(&self, record: &Record) {
-        let is_needed = self.is_running() && !record.is_replicated && record.stopped_at.is_none();
+        let is_needed = self.is_running() && record.stopped_at.is_none() && !self.has_old_leader();
         let identity = is_needed.then_some(&record.database);
         self.database
             .as_ref()
@@ -195,6 +201,22 @@ impl DatabaseHistory {
         Err(unavailable(BEHIND))
     }
 
+    fn fork(&self) -> u32 {
+        let membership = self.raft.as_ref().and_then(|it| it.membership());
+        membership.map_or(0, |it| it.fork())
+    }
+
+    /// Whether this node is a copy for a drill, and `identity` may be the database of its original.
+    pub(super) fn is_original(&self, record: &Record, identity: &Identity) -> bool {
+        self.database.is_some() && record.fork != self.fork() && record.database.matches(identity)
+    }
+
+    /// Whether the leader runs a version that follows a failover without recording it.
+    pub(super) fn has_old_leader(&self) -> bool {
+        let leader = (self.raft.as_ref()).and_then(|it| it.leadership().borrow().leader.clone());
+        leader.is_some_and(|it| self.reports.is_old(&it.node_id))
+    }
+
     fn reconnect(&self) {
         self.database.as_ref().inspect(|it| it.reconnect());
     }
@@ -209,10 +231,12 @@ impl DatabaseHistory {
         let found = self.judge(&before, &survey, claimant, has_led)?;
         let now = clock::now().duration_since(SystemTime::UNIX_EPOCH);
         let now = now.unwrap_or_default().as_secs();
-        let must_stop = self.reports.must_stop();
         let note = |it: &mut Record| {
-            it.mark = before.mark;
-            it.note_found(found, must_stop, now);
+            // While this node waited for the database, it may have lost an election and won another.
+            if it.mark.term <= claimant.term {
+                it.mark = before.mark;
+                it.note_found(found, !it.stoppers.is_empty(), now);
+            }
         };
         let record = self.change(false, note).await?;
         log_change(&before, &record);
@@ -229,8 +253,15 @@ impl DatabaseHistory {
         let fence = self.replace_fence(claimant, &survey.identity, found, *first);
         let fence = fence.await?;
         *first = Position::of(Some(&fence));
-        let seized = |it: &mut Record| it.note_seized(&survey.identity, *first);
-        self.change(false, seized).await?;
+        let seized = |it: &mut Record| {
+            if it.mark.term <= claimant.term {
+                it.note_seized(&survey.identity, *first);
+                it.fork = self.fork();
+            }
+        };
+        if self.change(false, seized).await?.mark != *first {
+            return Err(PhysicalError::NotLeader);
+        }
         *self.written.locked() = *first;
         if !before.database.matches(&survey.identity) {
             let (from, to) = (&before.database, &survey.identity);
@@ -256,6 +287,10 @@ impl DatabaseHistory {
         Fence::claimed(fence.as_ref(), claimant, stamp())?;
         let (identity, found) = (&survey.identity, Position::of(fence.as_ref()));
         let (is_behind, has_moved) = (found < record.mark, !record.database.matches(identity));
+        if self.is_original(record, identity) {
+            let reason = ORIGINAL.to_owned();
+            return Err(PhysicalError::Refused { reason });
+        }
         if is_behind && record.has_left(identity) {
             return Err(unavailable(ABANDONED));
         }
@@ -353,6 +388,7 @@ impl DatabaseHistory {
             let mut record = before.clone();
             record.has_keys |= self.has_keys.load(Relaxed);
             record.is_replicated |= self.is_replicated.fetch_or(record.is_replicated, Relaxed);
+            (self.reports).update_stoppers(&mut record.stoppers, raft.node_id(), &raft.servers().1);
             change(&mut record);
             // Full storage must not keep a leader from taking over.
             if record == before

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::backend::Inner;
 use super::database::Survey;
 use super::fence::Fence;
-use super::history::{ABANDONED, ELSEWHERE, EMPTY};
+use super::history::{ABANDONED, ELSEWHERE, EMPTY, ORIGINAL};
 use super::record::{Position, Record};
 use super::stamp;
 use crate::membership::timestamp::Timestamp;
@@ -178,7 +178,12 @@ async fn look(inner: &Inner, record: &Record, last: &mut Last) -> Option<Problem
         return Some(Problem::outage(reason));
     }
     let misplaced = misplacement(record, &survey, Position::of(fence.as_ref()));
-    if let Some(text) = misplaced.filter(|_| inner.history.is_running()) {
+    // A joiner has its fork before it has the record.
+    if record.has_keys && inner.history.is_original(record, &survey.identity) {
+        return Some(Problem::outage(ORIGINAL));
+    }
+    let is_recorded = inner.history.is_running() && !inner.history.has_old_leader();
+    if let Some(text) = misplaced.filter(|_| is_recorded) {
         return (ELSEWHERE_AFTER <= last.at_home.elapsed()).then(|| Problem::outage(text));
     }
     last.at_home = last.reached;

@@ -1,5 +1,7 @@
 //! What the Raft log knows about the cluster's database. Pure.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::database::Identity;
@@ -32,6 +34,10 @@ impl Position {
 pub(super) struct Record {
     pub(super) database: Identity,
     left: Vec<Identity>,
+    /// The fork of the members that use `database`. A copy for a drill has another.
+    pub(super) fork: u32,
+    /// The members that have `on_rollback = "stop"`. One that is down still counts.
+    pub(super) stoppers: BTreeSet<String>,
     /// The position of the last write, which lags by up to a second unless `is_replicated`.
     pub(super) mark: Position,
     /// The database was once seen with a replica. From then on a write is acknowledged only when
@@ -49,6 +55,13 @@ pub(super) struct Record {
 }
 
 impl Record {
+    pub(super) fn of(database: Identity) -> Self {
+        Self {
+            database,
+            ..Self::default()
+        }
+    }
+
     /// Whether the cluster has moved on from this database.
     pub(super) fn has_left(&self, identity: &Identity) -> bool {
         !self.database.matches(identity)

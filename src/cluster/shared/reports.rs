@@ -1,7 +1,7 @@
 //! The members tell each other which database they reach, so that one misconfigured node cannot
 //! move the cluster to a copy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -44,10 +44,29 @@ impl Reports {
         self.own.locked().stops = true;
     }
 
-    /// Whether this node, or a member that it hears from, has `on_rollback = "stop"`.
-    pub(super) fn must_stop(&self) -> bool {
-        let mut peers = self.fresh().into_values().flatten();
-        self.own.locked().stops || peers.any(|it| it.stops)
+    /// Brings the members that have `on_rollback = "stop"` up to date with what they last said.
+    pub(super) fn update_stoppers(
+        &self,
+        stoppers: &mut BTreeSet<String>,
+        own: String,
+        servers: &[ServerInfo],
+    ) {
+        let peers = self
+            .fresh()
+            .into_iter()
+            .filter_map(|(id, it)| Some((id, it?.stops)));
+        for (id, stops) in peers.chain([(own, self.own.locked().stops)]) {
+            match stops {
+                true => stoppers.insert(id),
+                false => stoppers.remove(&id),
+            };
+        }
+        stoppers.retain(|id| servers.iter().any(|it| it.node_id == *id));
+    }
+
+    /// Whether a member runs a version that keeps no record of the database.
+    pub(super) fn is_old(&self, node_id: &str) -> bool {
+        matches!(self.peers.locked().get(node_id), Some((_, None)))
     }
 
     /// Whether a majority of the voters, counting `own`, reach this state of this database.

@@ -168,11 +168,16 @@ pub(super) fn check_request(
     request: &Request,
     write: Operation,
 ) -> Result<u64> {
-    let path = request.path.as_str();
-    if matches!(request.method, Method::Update | Method::Patch) && path.ends_with('/') {
+    if matches!(request.method, Method::Update | Method::Patch) && request.path.ends_with('/') {
         return bad("cannot write to a path ending in '/'");
     }
     check_source(acl, request)?;
+    check_spellings(acl, target, request, write)
+}
+
+/// Checks the path as it was sent, as its route spells it, and as OpenBao would.
+fn check_spellings(acl: &Acl, target: &Target, request: &Request, write: Operation) -> Result<u64> {
+    let path = request.path.as_str();
     let parameters = parameters(request);
     let check_in = |acl: &Acl, mut path: Cow<'_, str>, write: Operation| {
         if request.method == Method::List && !path.ends_with('/') {

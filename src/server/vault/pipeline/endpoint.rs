@@ -9,6 +9,7 @@ use super::routing::Target;
 use super::trail::{Basis, Trail};
 use super::{Exchange, Pipeline};
 use crate::logical::{Access, Output};
+use crate::physical::PhysicalError;
 use crate::vault::policies::Operation;
 use crate::vault::storage::Session;
 use crate::vault::tokens::Visitor;
@@ -92,6 +93,10 @@ fn target_of(path: &str) -> Result<Target, VaultError> {
     Ok(target)
 }
 
+fn is_node_local(path: &str) -> bool {
+    Endpoint::is_at(path, Endpoint::is_node_local) || Diagnostic::find(path).is_some()
+}
+
 fn method_of(operation: Operation) -> Method {
     match operation {
         Operation::Read => Method::Read,
@@ -115,7 +120,7 @@ impl Pipeline {
                 let admitted = self.authorize_endpoint(context, &session, token, operation, &paths);
                 return admitted.await.map(|()| Some(session));
             }
-            Err(error @ VaultError::Physical(_)) => error,
+            Err(error @ VaultError::Physical(PhysicalError::Unavailable { .. })) => error,
             Err(error) => return Err(error),
         };
         let exchange = context.exchange.clone().unwrap_or_default();
@@ -211,22 +216,14 @@ impl Pipeline {
                         .map(|_| path);
                 }
             }
-            if matches!(verdict, Err(VaultError::Standby))
-                && (Endpoint::is_at(sent, Endpoint::is_node_local)
-                    || Diagnostic::find(sent).is_some())
-            {
+            if matches!(verdict, Err(VaultError::Standby)) && is_node_local(sent) {
                 verdict = Err(VaultError::Forbidden(UNCOUNTABLE));
             }
             self.update_grant(session, (&target, &request), visitor)
                 .await;
+            let (basis, denial) = (Basis::View(session), verdict.as_ref().err());
             trail
-                .log_request(
-                    Basis::View(session),
-                    &target,
-                    &request,
-                    visitor,
-                    verdict.as_ref().err(),
-                )
+                .log_request(basis, &target, &request, visitor, denial)
                 .await?;
             *allowed_path = Some(verdict?.to_owned());
             Ok(())
@@ -280,7 +277,7 @@ impl Pipeline {
             self.storage.local_session().await,
             self.grants.find(&request),
         ) {
-            (Err(VaultError::Physical(_)), Some(grant)) => {
+            (Err(VaultError::Physical(PhysicalError::Unavailable { .. })), Some(grant)) => {
                 return grant.check(&context.client, &target, &request);
             }
             (session, _) => session?.for_client(&context.client),

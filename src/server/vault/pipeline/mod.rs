@@ -40,7 +40,7 @@ use crate::vault::replication::Replication;
 use crate::vault::seal::Seal;
 use crate::vault::storage::{ATTEMPTS_MAX, Session, Storage};
 use crate::vault::system::audit_check;
-use crate::vault::tasks::Tasks;
+use crate::vault::tasks::{Tasks, Wake, When};
 use crate::vault::tokens::quotas::{EXCEEDED, is_counting};
 use crate::vault::tokens::{Tokens, Visitor};
 use crate::vault::{Method, Request, Response, Result, VaultError, invites_retry};
@@ -113,7 +113,17 @@ impl Pipeline {
         })
     }
 
-    pub(super) fn start(&self, tasks: &Tasks) {
+    pub(super) fn start(self: &Arc<Self>, tasks: &Tasks) {
+        if self.storage.backend().log().is_none() {
+            let task = (
+                "outage grants",
+                When::Unsealed,
+                Wake::Every(outage::REFRESH_INTERVAL),
+            );
+            tasks.spawn(task, self, |pipeline, ()| {
+                Box::pin(outage::refresh(pipeline))
+            });
+        }
         self.periodic.start(tasks);
     }
 
