@@ -38,12 +38,15 @@ impl Backups {
                 storage.has_mark(LAPSED_EMERGENCY_UNSEAL) && !storage.has_mark(EMERGENCY_KEY),
                 NO_EMERGENCY_UNSEAL,
             ),
-            (self.has_inherited.load(Ordering::Relaxed), INHERITED),
+            (
+                self.schedules.has_inherited.load(Ordering::Relaxed),
+                INHERITED,
+            ),
         ];
         let found = found.into_iter().filter(|(holds, _)| is_in_use && *holds);
         found
             .map(|(_, text)| Problem::warning(text))
-            .chain(self.lag_problem())
+            .chain(self.schedules.lag_problem())
             .collect()
     }
 

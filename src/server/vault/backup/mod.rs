@@ -22,18 +22,18 @@ mod variants;
 pub(super) mod verification;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
-use std::time::Instant;
+use std::sync::{Arc, Weak};
 
+use crate::physical::measure::Metric;
 use crate::physical::parts::Lifecycle;
+use crate::vault::Result;
 use crate::vault::events::{Event, Subscriber};
 use crate::vault::replication::Replication;
 use crate::vault::seal::Seal;
 use crate::vault::storage::{Session, Storage};
 use crate::vault::system::unsupported;
 use crate::vault::tasks::{TICK, Tasks, Wake, When};
-use crate::vault::{Result, lock};
-use auto_snapshots::Archiving;
+use auto_snapshots::{Autoload, Schedules};
 pub use auto_snapshots::{Point, Rebuilt, rebuild_snapshot};
 use loaded_snapshot::SnapshotSlot;
 pub use proof::Proof;
@@ -54,15 +54,10 @@ pub(super) struct Backups {
     replication: Arc<Replication>,
     scratch: Arc<Scratch>,
     loaded_snapshot: SnapshotSlot,
-    archiving: Archiving,
-    /// The term in which this node has checked that the cluster is no copy.
-    branch_term: tokio::sync::Mutex<Option<u64>>,
-    /// A schedule lists snapshots from before this branch.
-    has_inherited: AtomicBool,
+    schedules: Arc<Schedules>,
+    autoload: Autoload,
     /// When a client last saved a snapshot from this node, in seconds since 1970.
     last_save: AtomicU64,
-    /// The time and URL of the last automatic load.
-    last_autoload: Mutex<Option<(Instant, String)>>,
     /// The log does not list this state's unsupported features yet.
     is_report_due: AtomicBool,
 }
@@ -77,15 +72,13 @@ impl Subscriber for Backups {
             Event::Sealed | Event::SteppedDown | Event::StateReplaced
         ) {
             self.loaded_snapshot.clear();
-            *lock(&self.last_autoload) = None;
+            self.autoload.clear();
         }
         if matches!(
             event,
             Event::Sealed | Event::SteppedDown | Event::DrRoleChanged
         ) {
-            self.archiving.clear();
-            self.archiving.inventories.expire();
-            self.has_inherited.store(false, Ordering::Relaxed);
+            self.schedules.clear();
         }
     }
 }
@@ -103,13 +96,11 @@ impl Backups {
             backend: Arc::clone(storage.backend()),
             seal: Arc::clone(seal),
             replication: Arc::clone(replication),
+            schedules: Arc::new(Schedules::new(storage, seal, &scratch)),
             scratch,
             loaded_snapshot: SnapshotSlot::default(),
-            archiving: Archiving::default(),
-            branch_term: tokio::sync::Mutex::default(),
-            has_inherited: AtomicBool::new(false),
+            autoload: Autoload::default(),
             last_save: AtomicU64::new(0),
-            last_autoload: Mutex::default(),
             is_report_due: AtomicBool::new(false),
         })
     }
@@ -117,18 +108,13 @@ impl Backups {
     pub(super) fn start(self: &Arc<Self>, tasks: &Tasks) {
         let task = ("snapshot schedules", When::Active, Wake::Every(2 * TICK));
         tasks.spawn(task, self, |backups, ()| {
-            Box::pin(backups.follow_schedules())
+            Box::pin(async {
+                let taken = backups.schedules.take_due().await;
+                backups.autoload.load_newest(backups).await;
+                taken
+            })
         });
-        let task = ("branch of backups", When::Active, Wake::OnLeadership);
-        tasks.spawn(task, self, |backups, ()| Box::pin(backups.follow_branch()));
-        let task = ("destination check", When::ServingClients, Wake::Every(TICK));
-        tasks.spawn(task, self, |backups, ()| {
-            Box::pin(backups.check_destination())
-        });
-        let task = ("change archiver", When::ServingClients, Wake::OnLeadership);
-        tasks.spawn(task, self, |backups, archiver| {
-            Box::pin(backups.archive_changes(archiver))
-        });
+        self.schedules.start(tasks);
         let task = ("loaded snapshot", When::Active, Wake::Every(TICK));
         tasks.spawn(task, self, |backups, ()| {
             backups.loaded_snapshot.tend(&backups.scratch);
@@ -146,6 +132,10 @@ impl Backups {
         logged
             .await
             .inspect_err(|_| self.is_report_due.store(true, Ordering::SeqCst))
+    }
+
+    pub(super) async fn auto_snapshot_metrics(&self, session: &Session) -> Vec<Metric> {
+        self.schedules.metrics(session).await
     }
 
     /// The data of the loaded snapshot `id`.

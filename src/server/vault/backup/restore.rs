@@ -149,11 +149,12 @@ impl Backups {
         overrides.extend(dr_state);
         let session = self.storage.session().await?;
         if let Some(opened) = &opened {
-            overrides.extend(self.kept_schedule(&session, &opened.barrier).await?);
+            let schedule = self.schedules.kept_schedule(&session, &opened.barrier);
+            overrides.extend(schedule.await?);
             overrides.extend(labels::after_restore(&session, &opened.barrier).await);
         }
         overrides.extend(cluster_entries(&session).await?);
-        let branch = self.branch_after_restore(
+        let branch = self.schedules.branch_after_restore(
             &session,
             archived.opening.branch(),
             report.inherits_schedules,

@@ -64,7 +64,7 @@ impl Backups {
         self.storage.log()?;
         let current_seal = self.seal.archive_seal(session).await?;
         let mut captured = match variant.point {
-            Some(point) => self.state_at(point).await?,
+            Some(point) => self.schedules.state_at(point).await?,
             None if variant.is_partial => Captured::partial(&self.storage).await?,
             None => Captured::from(&self.storage).await?,
         };

@@ -17,12 +17,13 @@ use crate::vault::{Response, Result, VaultError, object};
 const FILES_MAX: usize = 1000;
 
 pub(super) async fn adopt(call: Call) -> Result<Response> {
-    let (backups, name, config) = (&call.owner, call.param("name"), named(&call).await?);
+    let (name, config) = (call.param("name"), named(&call).await?);
+    let schedules = &call.owner.schedules;
     let (is_dry_run, is_forced) = flags(&call)?;
     call.storage.refuse_on_standby(&call.request)?;
     call.storage.permit(&call.session).await?;
-    backups.follow_branch().await?;
-    let (objects, keeper) = (open(&config)?, backups.keeper(&config));
+    schedules.follow_branch().await?;
+    let (objects, keeper) = (open(&config)?, schedules.keeper(&config));
     let (place, prefix) = (objects.place(), &config.destination.file_prefix);
     let names = unowned(&call, &objects, &config).await?;
     let count = names.len().min(FILES_MAX);
@@ -40,7 +41,7 @@ pub(super) async fn adopt(call: Call) -> Result<Response> {
         .iter()
         .filter_map(|it| Some((snapshot_time(it, prefix)?, &**it)));
     let (newest, session) = (times.fold(newest, Ord::max), call.storage.session().await?);
-    if backups.branch(&session).await?.since < newest.0 && !is_forced {
+    if schedules.branch(&session).await?.since < newest.0 && !is_forced {
         return bad(format!(
             "{place}{} was written after this cluster's branch began, so another cluster may \
              still use these files: pass force=true only if it is gone",
@@ -48,15 +49,15 @@ pub(super) async fn adopt(call: Call) -> Result<Response> {
         ));
     }
     let change = |record: &mut Record| record.adopt((&place, &keeper), &snapshots, &streams);
-    let (mut record, _) = backups.read_record(&session, name).await?;
+    let (mut record, _) = schedules.read_record(&session, name).await?;
     change(&mut record);
     if !is_dry_run {
         call.storage.refuse_during_restore()?;
-        record = backups
+        record = schedules
             .record(name, change)
             .await?
             .ok_or(VaultError::NotFound)?;
-        backups
+        schedules
             .contest(&record.own_allowance(&objects, prefix), &streams)
             .await;
         tracing::warn!(name, count, "a snapshot schedule adopted older files");
@@ -103,7 +104,11 @@ async fn unowned(call: &Call, objects: &Objects, config: &Config) -> Result<Vec<
     // A view from after the listing has the record of every file in it.
     let (session, mut owned) = (call.storage.session().await?, BTreeSet::new());
     for schedule in session.reader.list(CONFIGS).await? {
-        let (record, _) = call.owner.read_record(&session, &schedule).await?;
+        let (record, _) = call
+            .owner
+            .schedules
+            .read_record(&session, &schedule)
+            .await?;
         owned.extend(record.names(schedule != call.param("name")));
     }
     let is_backup =

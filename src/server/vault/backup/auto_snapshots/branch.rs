@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::CONFIGS;
 use super::continuous::microseconds;
 use crate::clock;
-use crate::vault::backup::Backups;
+use crate::vault::backup::auto_snapshots::Schedules;
 use crate::vault::storage::outside::BRANCH;
 use crate::vault::storage::{Committed, Session};
 use crate::vault::{Result, VaultError, internal, random_hex};
@@ -68,7 +68,7 @@ impl Branch {
     }
 }
 
-impl Backups {
+impl Schedules {
     pub(super) async fn branch(&self, session: &Session) -> Result<Branch> {
         let id = hex::encode(self.backend.cluster_id().unwrap_or_default());
         let stored = session.stored(BRANCH).await?;

@@ -10,12 +10,13 @@ mod config;
 mod continuous;
 mod load;
 mod record;
+mod schedules;
 mod take;
 
 use zeroize::Zeroizing;
 
 use super::loaded_snapshot::LOADED_SNAPSHOT;
-use super::{Backups, Call, Route};
+use super::{Call, Route};
 use crate::logical::{Access, Fields, Name, Schema, bad, data, is_generic_name, keys};
 use crate::physical::feed::CONTINUOUS_PATH;
 use crate::physical::measure::Metric;
@@ -24,11 +25,12 @@ pub(super) use crate::vault::storage::outside::SCHEDULES as CONFIGS;
 use crate::vault::storage::{Batch, Session, malformed};
 use crate::vault::{Method, Response, Result, VaultError};
 use config::Config;
-pub(crate) use continuous::Archiving;
 pub(super) use continuous::{NEEDS_CONTINUOUS, continuous_name};
 pub use continuous::{Point, Rebuilt, rebuild_snapshot};
+pub(super) use load::Autoload;
 use load::loads_by_itself;
 use record::Record;
+pub(super) use schedules::Schedules;
 
 const RECORDS: &str = "core/raft/snapshot-auto/record/";
 /// The active node checks every schedule each second.
@@ -68,7 +70,7 @@ pub(crate) fn routes() -> Vec<Route> {
                 "Replace a schedule; its first snapshot is taken at once.",
             )
             .takes(AUTO_SNAPSHOT_REQUEST)
-            .run(async |call| call.owner.configure_schedule(&call).await)
+            .run(async |call| call.owner.schedules.configure(&call).await)
             .delete(
                 "raft-delete-auto-snapshot-configuration",
                 "Delete a schedule and keep its snapshots.",
@@ -101,13 +103,13 @@ pub(crate) fn routes() -> Vec<Route> {
             )
             .takes(AUTO_SNAPSHOT_LOAD)
             .returns(LOADED_SNAPSHOT)
-            .run(async |call| call.owner.load_scheduled(&call).await),
+            .run(load::load_scheduled),
     ]
 }
 
-impl Backups {
+impl Schedules {
     /// The metrics of every schedule whose record is readable.
-    pub(crate) async fn auto_snapshot_metrics(&self, session: &Session) -> Vec<Metric> {
+    pub(crate) async fn metrics(&self, session: &Session) -> Vec<Metric> {
         let names = session.reader.list(CONFIGS).await.unwrap_or_default();
         let about = "Snapshot schedules of this cluster.";
         let count = Metric::gauge(
@@ -160,7 +162,7 @@ impl Backups {
         Ok((record.on_branch(&self.branch(session).await?.id), stored))
     }
 
-    async fn configure_schedule(&self, call: &Call) -> Result<Option<Response>> {
+    async fn configure(&self, call: &Call) -> Result<Option<Response>> {
         let (session, request, name) = (&call.session, &call.request, call.param("name"));
         self.storage.permit_to_configure(session).await?;
         let present = read_config(session, name).await?;
@@ -262,7 +264,7 @@ async fn delete(call: Call) -> Result<Option<Response>> {
     let mut batch = call.session.batch();
     set_continuous(&call.session, &mut batch, call.param("name"), false).await?;
     batch.delete(LAPSED_SCHEDULE);
-    call.owner.archiving.inventories.expire();
+    call.owner.schedules.archiving.inventories.expire();
     for prefix in [CONFIGS, RECORDS] {
         batch.delete(&format!("{prefix}{}", call.param("name")));
     }
@@ -270,11 +272,12 @@ async fn delete(call: Call) -> Result<Option<Response>> {
 }
 
 async fn status(call: Call) -> Result<Response> {
-    let (name, config, backups) = (call.param("name"), named(&call).await?, &call.owner);
-    let (record, _) = backups.read_record(&call.session, name).await?;
-    let (inventory, keeper) = (backups.inventory(name).await, backups.keeper(&config));
+    let (name, config) = (call.param("name"), named(&call).await?);
+    let schedules = &call.owner.schedules;
+    let (record, _) = schedules.read_record(&call.session, name).await?;
+    let (inventory, keeper) = (schedules.inventory(name).await, schedules.keeper(&config));
     let mut shown = record.shown(config.interval_seconds, (&inventory, &keeper));
-    let branch = backups.branch(&call.session).await?;
+    let branch = schedules.branch(&call.session).await?;
     shown.insert("branch".to_owned(), branch.short_id().into());
     if is_continuous(&call).await? {
         let refusal = call
@@ -284,7 +287,7 @@ async fn status(call: Call) -> Result<Response> {
             .err()
             .map(|it| it.to_string());
         let continuous =
-            backups
+            schedules
                 .archiving
                 .status(record.streams(record.place()), &inventory, refusal);
         shown.insert("continuous".to_owned(), continuous);

@@ -21,7 +21,7 @@ use crate::clock;
 use crate::depot::{Depot, DepotError, Objects, Parcel, Place, Probe};
 use crate::snapshot::archive::ArchiveReader;
 use crate::vault::auto_seal::ArchiveSeal;
-use crate::vault::backup::Backups;
+use crate::vault::backup::auto_snapshots::Schedules;
 use crate::vault::backup::snapshots::Captured;
 use crate::vault::storage::Committed;
 use crate::vault::storage::outside::BRANCH;
@@ -31,14 +31,13 @@ use crate::vault::{PreparedSnapshot, Result, SnapshotSource, VaultError, interna
 const POLL: Duration = Duration::from_secs(1);
 const CONFLICTS_MAX: usize = 5;
 
-impl Backups {
-    /// Takes the snapshot that is due, and loads the newest one if a schedule asks for that.
-    pub(crate) async fn follow_schedules(&self) -> Result<()> {
+impl Schedules {
+    /// Takes the snapshot that is due.
+    pub(crate) async fn take_due(&self) -> Result<()> {
         let due = self.snapshot_due().await;
         if let Ok(Some(name)) = &due {
             self.take_while_active(name).await;
         }
-        self.load_newest().await;
         due.map(drop)
     }
 

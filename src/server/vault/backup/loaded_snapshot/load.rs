@@ -111,7 +111,8 @@ impl Backups {
 
     /// The rebuild authenticates its files, so there is no seal to check.
     async fn secrets_at(&self, point: Point, stop: CancellationToken) -> Result<Session> {
-        let (state, scratch) = (self.state_at(point).await?, Arc::clone(&self.scratch));
+        let state = self.schedules.state_at(point).await?;
+        let scratch = Arc::clone(&self.scratch);
         let extracting = blocking(move || {
             let opening = OpeningEntries::with_mounts((state.source.entries)());
             let entries =

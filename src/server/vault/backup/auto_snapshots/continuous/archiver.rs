@@ -17,7 +17,7 @@ use crate::codec::decode_command;
 use crate::depot::{Found, Objects};
 use crate::physical::feed::{Applied, DR_STATE_PATH, timestamp_of};
 use crate::types::{Command, Operation, StoredValue};
-use crate::vault::backup::Backups;
+use crate::vault::backup::auto_snapshots::Schedules;
 use crate::vault::backup::auto_snapshots::config::Config;
 use crate::vault::backup::auto_snapshots::{CONFIGS, read_config};
 use crate::vault::storage::Unsealed;
@@ -84,7 +84,7 @@ struct Round {
     headroom: u64,
 }
 
-impl Backups {
+impl Schedules {
     pub(crate) async fn archive_changes(&self, archiver: &mut Option<Archiver>) -> Result<()> {
         let local = self.storage.local_session().await?;
         let may_archive = self.storage.permit(&local).await.is_ok();

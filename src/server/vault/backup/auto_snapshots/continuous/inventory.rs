@@ -12,7 +12,7 @@ use super::listing::Listing;
 use super::stream::{Position, Stream, Window, windows};
 use super::{Archiving, continuous_name, failed, open};
 use crate::depot::{Objects, Presence, Probe};
-use crate::vault::backup::Backups;
+use crate::vault::backup::auto_snapshots::Schedules;
 use crate::vault::backup::auto_snapshots::read_config;
 use crate::vault::backup::auto_snapshots::record::Record;
 use crate::vault::{Result, VaultError, lock};
@@ -234,7 +234,7 @@ impl Archiving {
     }
 }
 
-impl Backups {
+impl Schedules {
     /// Checks the continuous schedule's destination, if that is due.
     pub(crate) async fn check_destination(&self) -> Result<()> {
         let session = self.storage.local_session().await?;

@@ -27,7 +27,7 @@ use crate::clock;
 use crate::depot::{Depot, DepotError, Objects};
 use crate::logical::bad;
 use crate::physical::feed::CONTINUOUS_PATH;
-use crate::vault::backup::Backups;
+use crate::vault::backup::auto_snapshots::Schedules;
 use crate::vault::backup::snapshots::Captured;
 use crate::vault::storage::Session;
 use crate::vault::{Result, VaultError, lock};
@@ -99,7 +99,7 @@ pub(crate) async fn continuous_name(session: &Session) -> Result<Option<String>>
     Ok(name.map(|name| String::from_utf8_lossy(&name).into_owned()))
 }
 
-impl Backups {
+impl Schedules {
     /// The entries that carry the continuous schedule through a restore, encrypted for the restored
     /// state. Without them the restore would hide the window that can undo it.
     pub(in crate::vault::backup) async fn kept_schedule(

@@ -9,7 +9,7 @@ use super::stream::{Stream, Window, time_text};
 use super::{Archiving, now};
 use crate::physical::Problem;
 use crate::physical::measure::Metric;
-use crate::vault::backup::Backups;
+use crate::vault::backup::auto_snapshots::Schedules;
 
 /// A failure that lasts this long becomes a warning, in microseconds.
 const LAG_MAX: u64 = 10_000_000;
@@ -110,7 +110,7 @@ impl Archiving {
     }
 }
 
-impl Backups {
+impl Schedules {
     pub(in crate::vault::backup) fn lag_problem(&self) -> Option<Problem> {
         // Without a quorum nothing is archived either, and another warning says why.
         let is_late = LAG_MAX <= self.archiving.lag()? && self.storage.is_active();

@@ -11,7 +11,7 @@ use super::stream::Stream;
 use crate::barrier::random_bytes;
 use crate::depot::{DepotError, Found, Objects};
 use crate::vault::Result;
-use crate::vault::backup::Backups;
+use crate::vault::backup::auto_snapshots::Schedules;
 use crate::vault::backup::auto_snapshots::branch::Branch;
 
 const WRITER: &str = "writer";
@@ -70,7 +70,7 @@ pub(super) async fn remove_marks(objects: &Objects, folder: &str) -> Result<(), 
     objects.remove((folder, WRITER)).await
 }
 
-impl Backups {
+impl Schedules {
     /// Commits a new mark, and stores it in place of `found`. `None` if the destination did not take it.
     pub(super) async fn claim(
         &self,
