@@ -219,7 +219,7 @@ async fn restore(router: &Router, call: Call, arrival: &Arrival, force: bool) ->
         Err(text) => return reply::errors(StatusCode::BAD_REQUEST, &[text]),
     };
     if let Some(vault) = router.vault.as_vault().filter(|_| !wanted.is_exact())
-        && let Err(error) = snapshots::may_forward_options(vault)
+        && let Err(error) = snapshots::may_forward_options(vault, wanted.options)
     {
         return refused(&error);
     }
@@ -326,6 +326,7 @@ impl Wanted {
                 force,
                 drill: flag("drill", false)?,
                 preserve_external: flag("preserve_external", false)?,
+                preserve_revocations: flag("preserve_revocations", false)?,
                 partial: flag("partial", false)?,
             },
         })
@@ -333,7 +334,11 @@ impl Wanted {
 
     /// Whether the released methods of [`VaultService`] can do it.
     fn is_exact(self) -> bool {
-        !self.options.drill && !self.options.preserve_external && !self.options.partial
+        let exact = RestoreOptions {
+            force: self.options.force,
+            ..RestoreOptions::default()
+        };
+        self.options == exact
     }
 
     /// Returns the response of a dry run.

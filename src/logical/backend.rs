@@ -7,8 +7,8 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::{
-    BoxFuture, ClientChain, Context, External, Fields, LeaseHooks, Periodic, Route, Storage,
-    Upgrade, VaultError,
+    BoxFuture, ClientChain, Compare, Context, External, Fields, LeaseHooks, Periodic, Route,
+    Storage, Upgrade, VaultError,
 };
 
 /// One type of mount.
@@ -125,6 +125,8 @@ pub struct AuthMethod {
     pub login_role: Option<LoginRole>,
     /// See [`SecretsEngine::report`].
     pub report: Option<Report>,
+    /// Finds the credentials that have ended since a snapshot. It sees all of the mount's entries.
+    pub rollback: Compare,
 }
 
 /// Returns the role that a login's body or certificates ask for, or `""`. The credentials are unchecked.

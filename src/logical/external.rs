@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{Backend, BoxFuture, Report, Storage, VaultError};
 
-/// The only folders of a mount in which [`Rollback::restored`] has entries.
+/// The only folders of a secrets engine in which [`Rollback::restored`] has entries.
 pub const COMPARED_FOLDERS: [&str; 7] = [
     "archive",
     "config",
@@ -18,11 +18,14 @@ pub const COMPARED_FOLDERS: [&str; 7] = [
 
 /// How the server finds out what a restore means for an engine's clients and databases.
 pub struct External {
-    /// Fills in a [`Rollback`].
-    pub compare: fn(Rollback) -> BoxFuture<Result<Rollback, VaultError>>,
+    /// Finds what the engine has done since a snapshot.
+    pub compare: Compare,
     /// Present if the engine acts on databases. Its leases then count as external too.
     pub databases: Option<Databases>,
 }
+
+/// Fills in a [`Rollback`].
+pub type Compare = fn(Rollback) -> BoxFuture<Result<Rollback, VaultError>>;
 
 /// The databases of a mount in a snapshot.
 pub struct Databases {
@@ -36,6 +39,8 @@ pub struct Databases {
 }
 
 /// One mount before and after a restore. Either state may be empty.
+///
+/// For an auth method, `preserve_revocations` takes the place of `preserve_external`.
 pub struct Rollback {
     /// The present state.
     pub live: Arc<dyn Storage>,

@@ -38,7 +38,7 @@ pub use declared::{Declared, Remarks};
 pub use encoded::{Encoded, Output, Raw};
 pub use error::{VaultError, bad, malformed};
 pub use events::{Event, EventType};
-pub use external::{COMPARED_FOLDERS, Consequence, Databases, External, Rollback};
+pub use external::{COMPARED_FOLDERS, Compare, Consequence, Databases, External, Rollback};
 pub use fields::Fields;
 pub use leases::{CREATION_TIME_MAX, Effect, LeaseHooks, LeaseTerms, Leased, RenewLease};
 pub use listing::{NameCodec, Page, is_scan, page_response};

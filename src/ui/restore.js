@@ -21,6 +21,7 @@ export function render() {
   show("restore", (offersRestore() && isInView("backups")) || bootstraps || isSending);
   show("restore-foreign", !bootstraps);
   show("restore-own", !bootstraps);
+  show("restore-ended", !bootstraps);
   const choice = input("restore-source");
   if (!offersDownload()) choice.value = "file";
   show("restore-choice", choice.value === "time" || (offersDownload() && windows().length > 0));
@@ -56,6 +57,7 @@ onSubmit("restore-form", async () => {
   const query = new URLSearchParams();
   if (input("restore-drill").checked) query.set("drill", "true");
   if (input("restore-preserve").checked && !bootstraps) query.set("preserve_external", "true");
+  if (input("restore-revocations").checked && !bootstraps) query.set("preserve_revocations", "true");
   const path = query.size > 0 ? `${route}?${query}` : route;
   query.set("dry_run", "true");
 
@@ -76,7 +78,7 @@ onSubmit("restore-form", async () => {
     const next = report.seals ? " Unseal with the snapshot's keys." : "";
     notify(`Restored ${name}.${next}`, "good");
     input("restore-file").value = "";
-    for (const option of ["force", "drill", "preserve"]) input(`restore-${option}`).checked = false;
+    for (const option of ["force", "drill", "preserve", "revocations"]) input(`restore-${option}`).checked = false;
   } catch (error) {
     const text = isUncertain(error)
       ? `The outcome of the restore is unknown: ${reason(error)}. Check the data before you retry.`

@@ -13,9 +13,10 @@ import replicas
 import requests
 import test_released
 from conftest import openapi_document, running  # noqa: F401
-from outside import send, unseal
+from outside import CLI, send, unseal
 from released import (
     FIRST,
+    FOURTH,
     RELEASES,
     SECOND,
     THIRD,
@@ -27,6 +28,7 @@ from released import (
     fill_features,
 )
 from released_engines import check_engines, fill_engines, use_engines
+from runbooks import holdfast
 from servers import Cluster, program_of
 from table_files import SECRETS, SMALL, await_secrets, corrupt, push_out, tables
 from table_files import filled as with_tables
@@ -284,6 +286,28 @@ def test_old_leader_gets_no_option_to_ignore_and_splits_no_history(release, tmp_
             replicas.restore(cluster, snapshot)
             await_windows(cluster, count)
         rebuild(tmp_path, place)
+
+
+@pytest.mark.parametrize("release", [FOURTH])
+def test_old_members_follow_a_restore_that_preserves_revocations(release, tmp_path, use):
+    with running(Cluster(tmp_path, size=3)) as cluster:
+        use("old")
+        cluster.form(1, 1)
+        old, new = cluster.await_active(), cluster.standbys()[0]
+        token = replicas.post(cluster, "auth/token/create", ttl="1h")["auth"]["client_token"]
+        snapshot = replicas.save(cluster)
+        replicas.post(cluster, "auth/token/revoke", token=token)
+        use("new")
+        replicas.restart(new, cluster.keys)
+        path = "sys/storage/raft/snapshot?preserve_revocations=true"
+        assert "0.4.0" in new.request("POST", path, cluster.root_token, data=snapshot).text
+        (file := tmp_path / "file").write_bytes(snapshot)
+        command = (*CLI, "restore", "-preserve-revocations", file)
+        assert "would ignore" in holdfast(*command, node=old, token=cluster.root_token, code=1)
+        lead(cluster, new)
+        holdfast(*command, node=old, token=cluster.root_token)
+        lead(cluster, old)
+        assert old.request("GET", "auth/token/lookup-self", token).status_code == 403
 
 
 @pytest.mark.parametrize("release", [THIRD])

@@ -9,5 +9,6 @@ pub mod userpass;
 
 mod remote;
 mod roles;
+mod rollback;
 mod signed_token;
 mod token_fields;

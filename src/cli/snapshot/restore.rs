@@ -35,6 +35,10 @@ pub struct Restore {
     /// Keep today's transit versions, revocations, CRL numbers, and database passwords and leases.
     #[arg(long)]
     preserve_external: bool,
+    /// Keep ended tokens, secret IDs, users, roles and entities from working again, and keep the
+    /// renewals of tokens.
+    #[arg(long)]
+    preserve_revocations: bool,
     /// Accept a snapshot that was saved with -partial.
     #[arg(long, requires = "force")]
     partial: bool,
@@ -45,18 +49,14 @@ pub struct Restore {
 pub(super) async fn restore(restore: &Restore) -> anyhow::Result<()> {
     let (server, name) = (restore.server.client()?, restore.file.display());
     let (input, path) = (source::input(&restore.file)?, restore_path(restore.force));
-    let options = [
-        ("drill", restore.drill),
-        ("preserve_external", restore.preserve_external),
-        ("partial", restore.partial),
-    ];
-    let options = options.iter().filter(|(_, is_set)| *is_set);
-    let options = String::from_iter(options.map(|(name, _)| format!("&{name}=true")));
-    let status = restore_status(&server).await.ok();
-    let knows_options = match &status {
-        Some(status) => status.get("drill").is_some(),
-        None => knows(&server, path, "drill").await?,
-    };
+    let (options, status) = (query(restore), restore_status(&server).await.ok());
+    let knows_options = supports(&server, status.as_ref(), path, "drill").await?;
+    ensure!(
+        !restore.preserve_revocations
+            || supports(&server, status.as_ref(), path, "preserve_revocations").await?,
+        "the server would ignore -preserve-revocations, so nothing was restored: it needs \
+         Holdfast 0.4.0 or later"
+    );
     ensure!(
         knows_options || options.is_empty(),
         "the server would ignore -drill, -preserve-external and -partial, so nothing was restored: \
@@ -110,6 +110,18 @@ pub(super) async fn restore(restore: &Restore) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The query parameters of the options, each after `&`.
+fn query(restore: &Restore) -> String {
+    let options = [
+        ("drill", restore.drill),
+        ("preserve_external", restore.preserve_external),
+        ("preserve_revocations", restore.preserve_revocations),
+        ("partial", restore.partial),
+    ];
+    let options = options.iter().filter(|(_, is_set)| *is_set);
+    options.map(|(name, _)| format!("&{name}=true")).collect()
+}
+
 fn print_next_steps(restore: &Restore, status: &Value) {
     if status["founds"] == true {
         eprintln!("bootstrapped a new cluster: unseal it with the keys of the snapshot");
@@ -117,6 +129,19 @@ fn print_next_steps(restore: &Restore, status: &Value) {
         eprintln!("if the snapshot is from another cluster, unseal with that cluster's keys");
     }
     eprint!("{}", unsupported(status));
+}
+
+/// Whether the server has an option, which its restore status then shows.
+async fn supports(
+    server: &Client,
+    status: Option<&Value>,
+    path: &str,
+    option: &str,
+) -> anyhow::Result<bool> {
+    match status {
+        Some(status) => Ok(status.get(option).is_some()),
+        None => knows(server, path, option).await,
+    }
 }
 
 /// Whether the server understands a query parameter, for a token that may not read the restore

@@ -12,6 +12,7 @@ mod login;
 mod networks;
 mod role;
 mod role_routes;
+mod rollback;
 mod secret_id;
 mod secret_id_routes;
 mod tidy;
@@ -24,6 +25,7 @@ pub const BACKEND: Backend = Backend {
     level: 1,
     class: Class::Auth(AuthMethod {
         renew: |storage, token| Box::pin(login::renew(storage, token)),
+        rollback: |it| Box::pin(rollback::compare(it)),
         periodic: Some(tidy::PERIODIC),
         report: None,
         login_role: Some(|storage, fields, _| Box::pin(login::role_name(storage, fields))),

@@ -161,9 +161,14 @@ impl Role {
 
     /// Its secret IDs stop working with the loss of its HMAC key; tidying removes them.
     pub(super) async fn delete(&self, storage: &dyn Storage) -> Result<(), VaultError> {
-        storage.delete(&Salt::read(storage).await?.key(INDEX, &self.role_id));
+        storage.delete(&self.index_key(storage).await?);
         storage.delete(&roles::key(&self.name));
         Ok(())
+    }
+
+    /// The entry that leads from the role ID to this role.
+    pub(super) async fn index_key(&self, storage: &dyn Storage) -> Result<String, VaultError> {
+        Ok(Salt::read(storage).await?.key(INDEX, &self.role_id))
     }
 
     pub(super) fn login_cidrs(&self) -> &[String] {

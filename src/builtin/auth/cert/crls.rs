@@ -13,7 +13,8 @@ use crate::auth::remote::{Body, Client, bounded};
 use crate::auth::roles;
 use crate::crypto::from_pem;
 use crate::logical::{
-    Context, Periodic, Reply, Response, Route, Schema, Step, Storage, VaultError, bad, data, object,
+    Context, Periodic, Reply, Response, Rollback, Route, Schema, Step, Storage, VaultError, bad,
+    data, object,
 };
 use crate::stored::{Stored, parse_time, time_text};
 
@@ -100,6 +101,24 @@ impl Revoked {
 
 fn key(name: &str) -> String {
     format!("{FOLDER}{name}")
+}
+
+/// Finds the serial numbers that were listed after a snapshot. A kept list has those of both states.
+pub(super) async fn compare(mut rollback: Rollback) -> Result<Rollback, VaultError> {
+    for name in rollback.live.list(FOLDER).await? {
+        let key = key(&name);
+        let mut now = Crl::get(&*rollback.live, &key).await?.unwrap_or_default();
+        let then = Crl::get(&*rollback.restored, &key).await?;
+        let then = then.unwrap_or_default().serials;
+        let count = (now.serials.keys().filter(|it| !then.contains_key(*it))).count();
+        if 0 < count {
+            let effect = format!("{count} revoked certificate(s) can log in again");
+            rollback.undoes("login CRL", &key, effect);
+            now.serials.extend(then);
+            now.put(&*rollback.restored, &key);
+        }
+    }
+    Ok(rollback)
 }
 
 pub(super) fn routes() -> [Route<Context>; 2] {

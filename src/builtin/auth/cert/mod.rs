@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::token_fields::check_same_policies;
+use crate::auth::rollback::compare_roles;
 use crate::crypto::{to_base64, x509::colon_hex};
 use crate::logical::fairness::{Source, compute, compute_all};
 use crate::logical::{
@@ -30,6 +31,11 @@ pub const BACKEND: Backend = Backend {
     level: 5,
     class: Class::Auth(AuthMethod {
         renew: |storage, token| Box::pin(renew(storage, token)),
+        rollback: |it| {
+            Box::pin(async {
+                crls::compare(compare_roles(it, role::FOLDER, "certs/").await?).await
+            })
+        },
         periodic: Some(crls::REFRESH),
         report: Some(|storage| Box::pin(report(storage))),
         login_role: Some(|storage, fields, chain| Box::pin(login_role(storage, fields, chain))),

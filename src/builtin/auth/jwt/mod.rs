@@ -14,6 +14,7 @@ use zeroize::Zeroizing;
 
 use super::signed_token::{PublicKey, SignedToken};
 use super::{remote, roles};
+use crate::auth::rollback::compare_roles;
 use crate::logical::{
     Access, AuthMethod, Backend, Class, Context, Credential, Fields, Grant, Issued, Method, Reply,
     Route, Schema, Storage, VaultError, bad,
@@ -29,6 +30,11 @@ pub const BACKEND: Backend = Backend {
     level: 1,
     class: Class::Auth(AuthMethod {
         renew: |storage, token| Box::pin(renew(storage, token)),
+        rollback: |it| {
+            Box::pin(async {
+                oidc_state::keep_used(compare_roles(it, "role/", "role/").await?).await
+            })
+        },
         periodic: Some(oidc_state::TIDY),
         report: Some(|storage| Box::pin(report(storage))),
         login_role: Some(|storage, fields, _| Box::pin(role_name(storage, fields))),

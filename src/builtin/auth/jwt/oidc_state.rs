@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 
 use super::config::Config;
 use crate::crypto::random;
-use crate::logical::{Context, Page, Periodic, Step, Storage, VaultError};
+use crate::logical::{Context, Page, Periodic, Rollback, Step, Storage, VaultError};
 use crate::stored::unix_seconds;
 
 const LIFETIME: Duration = Duration::from_secs(10 * 60);
@@ -119,6 +119,13 @@ impl State {
         storage.put(&key, b"{}");
         Ok(is_new)
     }
+}
+
+/// A state that has yielded a token stays used after a restore.
+pub(super) async fn keep_used(mut rollback: Rollback) -> Result<Rollback, VaultError> {
+    let names = rollback.live.list(USED).await?;
+    (rollback.kept).extend(names.iter().map(|name| format!("{USED}{name}")));
+    Ok(rollback)
 }
 
 pub(super) const TIDY: Periodic = Periodic {

@@ -30,6 +30,7 @@ pub const BACKEND: Backend = Backend {
     level: 1,
     class: Class::Auth(AuthMethod {
         renew: |storage, token| Box::pin(renew(storage, token)),
+        rollback: |it| Box::pin(super::rollback::compare_roles(it, "role/", "role/")),
         periodic: None,
         report: None,
         login_role: Some(|_, fields, _| {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use zeroize::Zeroizing;
 
+use super::rollback::compare_folder;
 use super::token_fields::{check_same_policies, schema};
 use crate::logical::{
     Access, AuthMethod, Backend, Class, Context, Credential, Grant, Issued, Name, Reply, Response,
@@ -24,6 +25,7 @@ pub const BACKEND: Backend = Backend {
     level: 0,
     class: Class::Auth(AuthMethod {
         renew: |storage, token| Box::pin(renew(storage, token)),
+        rollback: |it| Box::pin(compare_folder(it, "user", ("user/", "users/"))),
         periodic: None,
         report: None,
         login_role: None,

@@ -1,4 +1,4 @@
-//! A restore's report of its effects outside the log: `external` and `preserved`.
+//! A restore's report of its effects on clients and other systems: `external` and `preserved`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -89,6 +89,16 @@ impl Report {
         self.options.drill
     }
 
+    /// A failed comparison fails a restore that preserves its results. Any other goes on, because a
+    /// restore is also the remedy for a state that cannot be read.
+    pub(super) fn require(&mut self, is_preserved: bool, outcome: Result<()>) -> Result<()> {
+        match outcome {
+            Err(error) if !is_preserved => self.external.incomplete(&error.to_string()),
+            outcome => outcome?,
+        }
+        Ok(())
+    }
+
     pub(super) fn marks(&self) -> Vec<(String, Vec<u8>)> {
         (self.marks.iter())
             .map(|path| ((*path).to_owned(), MARK.to_vec()))
@@ -98,6 +108,7 @@ impl Report {
     pub(super) fn shown(&self) -> Map<String, Value> {
         object(json!({
             "drill": self.is_drill(),
+            "preserve_revocations": self.options.preserve_revocations,
             "external": self.external.shown(),
             "preserved": self.preserved.shown(),
         }))
@@ -207,8 +218,10 @@ impl Backups {
             report,
         } = plan;
         let (held, keys) = (&live.unsealed, opened.as_deref());
-        if report.options.preserve_external && !keys.is_some_and(|keys| is_own(live, keys)) {
-            return bad("preserve_external needs a snapshot of this cluster");
+        if let Some(option) = report.options.preserving()
+            && !keys.is_some_and(|keys| is_own(live, keys))
+        {
+            return bad(format!("{option} needs a snapshot of this cluster"));
         }
         let was_drill = self.storage.refuse_in_drill(live).await.is_err();
         report.options.drill |= was_drill;

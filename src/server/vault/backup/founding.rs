@@ -78,10 +78,10 @@ impl Backups {
         options: RestoreOptions,
         progress: &Arc<Progress>,
     ) -> Result<Plan> {
-        if options.preserve_external {
-            return bad(
-                "preserve_external needs a running cluster: this node has nothing to preserve",
-            );
+        if let Some(option) = options.preserving() {
+            return bad(format!(
+                "{option} needs a running cluster: this node has nothing to preserve"
+            ));
         }
         let archived = verified_archive(spooled, progress).await?;
         archived.check_whole(options)?;

@@ -2,6 +2,7 @@
 
 mod archived;
 pub(super) mod auto_snapshots;
+mod credentials;
 pub(super) mod damage;
 pub(super) mod drill;
 pub(super) mod due_times;

@@ -1,16 +1,16 @@
-//! Compares the engines' present data with a snapshot's, and carries over what `preserve_external`
-//! keeps. `docs/internals/outside.md` says why that is atomic.
+//! Compares the present state with a snapshot's, and carries over what `preserve_external` and
+//! `preserve_revocations` keep. `docs/internals/outside.md` says why that is atomic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
 
-use super::Backups;
 use super::archived::OpeningEntries;
 use super::external::{Report, is_own};
 use super::loaded_snapshot::entries::LoadedReader;
 use super::restore::Plan;
+use super::{Backups, credentials};
 use crate::logical::{Backend, COMPARED_FOLDERS, Consequence, External, Rollback, bad};
 use crate::physical::{PhysicalError, Reader, RestoreEntries};
 use crate::vault::mounts::{MountStorage, MountTable, StoredMount};
@@ -22,19 +22,20 @@ use crate::vault::tokens::rollback::{LEASE, compare_leases};
 use crate::vault::{Result, blocking, internal};
 
 /// The two states, and what the restore takes from the first.
-struct Comparison {
-    live: Arc<Session>,
-    restored: Arc<Session>,
+pub(super) struct Comparison {
+    pub(super) live: Arc<Session>,
+    pub(super) restored: Arc<Session>,
     /// Storage keys of live entries, which are read only while they are restored.
-    kept: Vec<String>,
-    /// Encrypted for the restored state.
-    merged: Vec<(String, Vec<u8>)>,
-    dropped: BTreeSet<String>,
+    pub(super) kept: Vec<String>,
+    /// Encrypted for the restored state. They replace entries of `kept`.
+    pub(super) merged: Vec<(String, Vec<u8>)>,
+    /// Keys of the archive's entries, which `kept` and `merged` may set again.
+    pub(super) dropped: BTreeSet<String>,
     /// As in a [`Rollback`].
     managed: Arc<BTreeMap<String, String>>,
 }
 
-/// How `preserve_external` changes the archive's entries.
+/// How a preserving restore changes the archive's entries.
 #[derive(Default)]
 pub(super) struct Preserved {
     added: Option<RestoreEntries>,
@@ -58,14 +59,11 @@ impl Backups {
         turn: Option<&RestoreTurn>,
     ) -> Result<Preserved> {
         let term = self.backend.leadership().borrow().term;
+        let preserves = plan.report.options.preserving().is_some();
         let comparison = match self.comparison(plan, turn).await {
-            Ok(comparison) if plan.report.options.preserve_external => comparison,
-            Err(error) if plan.report.options.preserve_external => return Err(error),
-            // A restore is also the remedy for a state that cannot be read.
+            Ok(comparison) if preserves => comparison,
             outcome => {
-                outcome
-                    .err()
-                    .inspect(|it| plan.report.external.incomplete(&it.to_string()));
+                plan.report.require(preserves, outcome.map(drop))?;
                 return Ok(Preserved::default());
             }
         };
@@ -98,32 +96,19 @@ impl Backups {
     }
 
     async fn comparison(&self, plan: &mut Plan, turn: Option<&RestoreTurn>) -> Result<Comparison> {
-        let (live, preserves) = (
-            self.storage.session().await?,
-            plan.report.options.preserve_external,
-        );
+        let (live, options) = (self.storage.session().await?, plan.report.options);
         let own_keys = plan.opened.clone().filter(|keys| is_own(&live, keys));
-        let table = MountTable::read(&live).await?;
-        let mounts = external_mounts(&table);
-        let has_leases = mounts.values().any(|(_, it)| it.databases.is_some());
-        let mut is_needed = preserves || !mounts.is_empty();
-        if let Some((entries, keys)) = plan.archived.metadata.clone().zip(own_keys.clone()) {
-            let table = MountTable::read(&Session::new(entries, keys)).await?;
-            is_needed |= !external_mounts(&table).is_empty();
-        }
+        let is_own = own_keys.is_some();
         let held = Arc::clone(&live.unsealed);
         drop(live);
         // Another cluster's snapshot has nothing of this one's.
         let mut entries: Arc<dyn Reader> = Arc::new(OpeningEntries::default());
-        if is_needed && own_keys.is_some() {
+        if is_own {
             let (all, scratch) = (plan.archived.entries()?, Arc::clone(&self.scratch));
-            let wanted = all.filter(move |it| {
-                it.as_ref()
-                    .map_or(true, |(key, _)| is_compared(key, has_leases))
-            });
+            let wanted = all.filter(|it| it.as_ref().map_or(true, |(key, _)| is_compared(key)));
             entries = Arc::new(blocking(move || LoadedReader::extract(&scratch, 0, wanted)).await?);
         }
-        if let Some(turn) = turn.filter(|_| preserves) {
+        if let Some(turn) = turn.filter(|_| options.preserving().is_some()) {
             self.pause_writes(turn).await?;
         }
         let mut comparison = Comparison {
@@ -134,7 +119,17 @@ impl Backups {
             dropped: BTreeSet::new(),
             managed: Arc::default(),
         };
-        comparison.run(&mut plan.report).await.map(|()| comparison)
+        let report = &mut plan.report;
+        let engines = comparison.compare_engines(report).await;
+        if !options.preserve_external {
+            (comparison.kept, comparison.merged, comparison.dropped) = Default::default();
+        }
+        report.require(options.preserve_external, engines)?;
+        if is_own {
+            let credentials = comparison.compare_credentials(report).await;
+            report.require(options.preserve_revocations, credentials)?;
+        }
+        Ok(comparison)
     }
 
     /// Afterwards a view has every write that will be acknowledged before the restore. A write that
@@ -155,7 +150,7 @@ impl Backups {
 }
 
 impl Comparison {
-    async fn run(&mut self, report: &mut Report) -> Result<()> {
+    async fn compare_engines(&mut self, report: &mut Report) -> Result<()> {
         let live = MountTable::read(&self.live).await?;
         let restored = MountTable::read(&self.restored).await?;
         let (now, then) = (external_mounts(&live), external_mounts(&restored));
@@ -284,18 +279,19 @@ fn external_mounts(table: &MountTable) -> BTreeMap<&str, (&StoredMount, &'static
 }
 
 /// Whether a comparison reads the snapshot's entry at `key`.
-fn is_compared(key: &str, has_leases: bool) -> bool {
+fn is_compared(key: &str) -> bool {
     let mut segments = key.split('/');
-    match segments.next() {
+    let is_of_engine = match segments.next() {
         Some("core") => true,
         Some("logical") => segments
             .nth(1)
             .is_some_and(|it| COMPARED_FOLDERS.contains(&it)),
-        _ => has_leases && key.starts_with(LEASES),
-    }
+        _ => key.starts_with(LEASES),
+    };
+    is_of_engine || credentials::is_compared(key)
 }
 
 fn refused(reason: &str) -> PhysicalError {
-    let reason = format!("failed to preserve the external state: {reason}");
+    let reason = format!("failed to preserve the present state: {reason}");
     PhysicalError::Refused { reason }
 }

@@ -40,8 +40,9 @@ const RESTORE_STATUS: Schema = Schema::new(
      bytes_total  integer!   Bytes to read in this phase.
      force        boolean!   It used snapshot-force.
      drill        boolean!   It put the cluster in drill mode.
-     external     [object]!  What it undid or acts on outside the cluster: kind, name and effect.
-     preserved    [object]!  What preserve_external kept instead: kind and name.
+     preserve_revocations  boolean!  It kept ended credentials from working again.
+     external     [object]!  What it undid for clients, or acts on outside the cluster: kind, name and effect.
+     preserved    [object]!  What preserve_external and preserve_revocations kept instead: kind and name.
      founds       boolean!   The archive bootstrapped a new cluster.
      unsupported  [object]   Stored features that are not served: kind, name and effect.
      begun        time?!     When it began.

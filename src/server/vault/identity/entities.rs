@@ -66,7 +66,7 @@ pub(super) fn batch_delete(input: &Input<'_>, edit: &mut Edit) -> Outcome {
 }
 
 /// Deletes entities. `heir` takes their place in groups.
-fn remove(edit: &mut Edit, ids: &BTreeSet<String>, heir: Option<&String>) {
+pub(super) fn remove(edit: &mut Edit, ids: &BTreeSet<String>, heir: Option<&String>) {
     for id in ids {
         for group in edit.store.groups.find(Index::Member, id) {
             edit.change_group(&group.id, |group| {

@@ -9,6 +9,7 @@ mod input;
 mod login;
 mod reads;
 mod records;
+pub(super) mod rollback;
 mod routes;
 mod selectors;
 mod store;

@@ -286,6 +286,7 @@ const RESTORE_QUERY: &str = "
     dry_run            boolean  Only verify the archive and report what a restore would do.
     drill              boolean  Put the restored cluster in drill mode.
     preserve_external  boolean  Keep transit versions, revocations, and database passwords and leases.
+    preserve_revocations  boolean  Keep ended tokens, secret IDs and logins from working again, and keep renewals.
     partial            boolean  With snapshot-force, accept a snapshot that was saved as partial.
     wait               boolean  If false, respond as soon as the archive is verified.
     upload             string   Restore this upload (32 hexadecimal digits) instead of the body.";
@@ -444,8 +445,9 @@ const EXAMINED: Schema = Schema::new(
     "Examined",
     "dry_run           boolean!    Always true.
      drill             boolean!    The cluster would be in drill mode.
-     external          [object]!   What it would undo or act on outside the cluster: kind, name and effect.
-     preserved         [object]!   What preserve_external would keep instead: kind and name.
+     preserve_revocations  boolean!  It would keep ended credentials from working again.
+     external          [object]!   What it would undo for clients, or act on outside the cluster: kind, name and effect.
+     preserved         [object]!   What preserve_external and preserve_revocations would keep instead: kind and name.
      index             integer!    Its last log index.
      term              integer!    The term of its last entry.
      servers           [string]!   The members when it was saved.

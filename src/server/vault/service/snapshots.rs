@@ -205,18 +205,36 @@ pub fn examine<'a>(
     })
 }
 
-/// Fails on a standby whose active node may be of a version that ignores `drill` and
-/// `preserve_external`.
-pub fn may_forward_options(vault: &Vault) -> Result<(), VaultError> {
-    let leader = vault.storage.backend().leadership().borrow().leader.clone();
-    match leader.filter(|it| !vault.storage.hosts().contains_key(&it.node_id)) {
-        None => Ok(()),
-        Some(leader) => Err(VaultError::BadRequest(format!(
-            "drill and preserve_external need Holdfast 0.3.0 or later on the active node, and {:?} \
-             has not announced that",
-            leader.node_id
-        ))),
-    }
+/// Fails on a standby whose active node may be of a version that ignores one of `options`.
+pub fn may_forward_options(vault: &Vault, options: RestoreOptions) -> Result<(), VaultError> {
+    let storage = &vault.storage;
+    let leader = storage.backend().leadership().borrow().leader.clone();
+    let Some(leader) = leader.map(|it| it.node_id) else {
+        // The request would wait for a leader of an unknown version.
+        return match options.preserve_revocations && !storage.is_sealed() {
+            true => Err(VaultError::NoActiveNode),
+            false => Ok(()),
+        };
+    };
+    // Versions 0.3.0 and 0.4.0 have the same feature level.
+    let preserves_revocations = || {
+        let labels = storage.membership().map(|it| it.labels());
+        let label = labels.ok()?.remove(&leader)?;
+        let mut numbers = label.program.split('.').map(str::parse::<u32>);
+        Some((0, 4) <= (numbers.next()?.ok()?, numbers.next()?.ok()?))
+    };
+    let needs = if leader == storage.backend().node_id() {
+        return Ok(());
+    } else if options.preserve_revocations && preserves_revocations() != Some(true) {
+        "preserve_revocations needs Holdfast 0.4.0"
+    } else if !storage.hosts().contains_key(&leader) {
+        "drill and preserve_external need Holdfast 0.3.0"
+    } else {
+        return Ok(());
+    };
+    Err(VaultError::BadRequest(format!(
+        "{needs} or later on the active node, and {leader:?} has not announced that"
+    )))
 }
 
 /// As [`Vault::snapshot_load`], with the snapshot's key shares, separated by commas.

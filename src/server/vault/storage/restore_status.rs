@@ -72,8 +72,18 @@ pub struct RestoreOptions {
     pub drill: bool,
     /// Keep what clients and databases depend on.
     pub preserve_external: bool,
+    /// Keep credentials ended, and tokens renewed.
+    pub preserve_revocations: bool,
     /// Accept an archive that lacks lost entries.
     pub partial: bool,
+}
+
+impl RestoreOptions {
+    /// The name of an option that carries over a part of the present state, if any is set.
+    pub(crate) fn preserving(self) -> Option<&'static str> {
+        let revocations = self.preserve_revocations.then_some("preserve_revocations");
+        revocations.or(self.preserve_external.then_some("preserve_external"))
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -148,6 +158,7 @@ impl RestoreTrace {
             "bytes_total": self.progress.total.load(Ordering::Relaxed),
             "force": self.restoring.options.force,
             "drill": self.restoring.options.drill,
+            "preserve_revocations": self.restoring.options.preserve_revocations,
             "external": [],
             "preserved": [],
             "founds": self.restoring.founds,
@@ -233,7 +244,7 @@ impl Storage {
             return Ok(());
         }
         Err(PhysicalError::Unavailable {
-            reason: "a restore with preserve_external is replacing the state".to_owned(),
+            reason: "a preserving restore is replacing the state".to_owned(),
         })
     }
 
@@ -258,6 +269,7 @@ mod tests {
             force: true,
             drill: false,
             preserve_external: false,
+            preserve_revocations: false,
             partial: false,
         },
         founds: false,

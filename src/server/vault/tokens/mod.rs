@@ -31,6 +31,7 @@ mod new_token;
 mod policies;
 pub(super) mod quotas;
 mod renewal;
+pub(super) mod revival;
 mod revocation;
 mod roles;
 pub(super) mod rollback;

@@ -280,7 +280,7 @@ impl Tokens {
 }
 
 /// The token is rejected once `batch` is applied.
-fn put_mark(batch: &mut Batch<'_>, token: &Token) {
+pub(super) fn put_mark(batch: &mut Batch<'_>, token: &Token) {
     let entry = &token.entry;
     let mark = Mark {
         kind: entry.kind,

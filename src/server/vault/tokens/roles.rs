@@ -9,7 +9,7 @@ use crate::logical::{Fields, Name, Schema, bad, data};
 use crate::vault::storage::Session;
 use crate::vault::{Response, Result, VaultError};
 
-const ROLES: &str = "sys/token/roles/";
+pub(super) const ROLES: &str = "sys/token/roles/";
 const NAME_BYTES_MAX: usize = 256;
 
 const KINDS: [(u8, &str); 4] = [

@@ -60,7 +60,7 @@ pub(crate) async fn compare_leases(
 
 /// Whether the snapshot's lease lacks a change of the live one. It can also be the later of the two,
 /// after a restore of a still earlier snapshot.
-fn is_behind(then: &Lease, now: &Lease) -> bool {
+pub(super) fn is_behind(then: &Lease, now: &Lease) -> bool {
     let is_ahead = now.last_renewal_time.0 < then.last_renewal_time.0;
     !then.is_revoked && (now.is_revoked || (then.expire_time != now.expire_time && !is_ahead))
 }
