@@ -1,6 +1,6 @@
 //! What an engine has done outside the cluster, which a restore cannot take back.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{Backend, BoxFuture, Report, Storage, VaultError};
@@ -50,6 +50,8 @@ pub struct Rollback {
     pub managed: Arc<BTreeMap<String, String>>,
     /// The keys of live entries that `preserve_external` keeps as they are.
     pub kept: Vec<String>,
+    /// The names of the password policies that the kept entries need.
+    pub password_policies: BTreeSet<String>,
     /// What an exact restore would undo, and `preserve_external` keeps.
     pub undone: Vec<Consequence>,
     /// What `preserve_external` does besides.
@@ -92,6 +94,7 @@ impl Rollback {
             restored,
             managed: Arc::default(),
             kept: Vec::new(),
+            password_policies: BTreeSet::new(),
             undone: Vec::new(),
             side_effects: Vec::new(),
             unavoidable: Vec::new(),

@@ -182,6 +182,7 @@ def test_preserving_restore_merges_trimmed_keys_and_never_mixes_two(world):
     cluster.nodes[0].request("DELETE", "transit/keys/again", cluster.root_token)
     ciphertexts = [trimmed, world.encrypt(), world.encrypt("transit/encrypt/again")]
     send(cluster, snapshot, preserve_external=True)
+    post(cluster, "transit/keys/app/config", min_decryption_version=1)
     assert all(world.decrypts(*it) for it in ciphertexts)
     status = read(cluster, "sys/storage/raft/restore/status")
     assert named(status["external"]) == {("transit key", "transit/keys/again")}

@@ -46,7 +46,7 @@ pub(super) struct Config {
     pub(super) connection_details: Map<String, Value>,
     pub(super) allowed_roles: Vec<String>,
     pub(super) root_credentials_rotate_statements: Value,
-    password_policy: String,
+    pub(super) password_policy: String,
     /// This and the next two fields are Holdfast's own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) pending: Option<Pending>,

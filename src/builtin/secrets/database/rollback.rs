@@ -39,6 +39,14 @@ async fn compare(mut rollback: Rollback) -> Result<Rollback, VaultError> {
             (rollback.unavoidable).push(Consequence::new(ROOT_PASSWORD, path, effect));
         }
     }
+    // A mount that is newer than the snapshot stays whole.
+    if rollback.restored.list(CONFIGS).await?.is_empty() {
+        for name in rollback.live.list(DYNAMIC).await? {
+            let role = Role::find(&*rollback.live, DYNAMIC, &name).await?;
+            let policy = role.as_ref().and_then(Role::password_policy);
+            (rollback.password_policies).extend(policy.map(str::to_owned));
+        }
+    }
     // Without its claim, the revocation of an earlier lease would drop a kept lease's account.
     for folder in rollback.live.list(CLAIMS).await? {
         let folder = format!("{CLAIMS}{folder}");
@@ -90,6 +98,7 @@ async fn compare_role(
     };
     rollback.undoes(STATIC_PASSWORD, &format!("static-roles/{name}"), effect);
     let (database, path) = (live.db_name.clone(), format!("{STATIC}{name}"));
+    let policy = live.password_policy().map(str::to_owned);
     match restored.filter(is_same) {
         Some(mut merged) => {
             let period = merged.static_account.as_ref().map(|it| it.rotation_period);
@@ -99,7 +108,10 @@ async fn compare_role(
             }
             merged.put(&*rollback.restored, &path);
         }
-        None => rollback.kept.push(path),
+        None => {
+            (rollback.password_policies).extend(policy);
+            rollback.kept.push(path);
+        }
     }
     Ok(Some((database, name)))
 }
@@ -149,6 +161,7 @@ async fn compare_connection(
             "the connection is lost, and with it its password",
         );
         rollback.kept.push(path);
+        (rollback.password_policies).insert(live.password_policy.clone());
         return Ok(());
     };
     let is_ahead = live.pending.is_none()

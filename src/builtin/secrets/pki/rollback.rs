@@ -40,6 +40,7 @@ async fn compare(mut rollback: Rollback) -> Result<Rollback, VaultError> {
     if !rollback.undone.is_empty() {
         crl::note_change(&*rollback.restored);
     }
+    keep_keys(&mut rollback).await?;
     Ok(rollback)
 }
 
@@ -101,33 +102,26 @@ async fn compare_numbers(rollback: &mut Rollback) -> Result<(), VaultError> {
 /// A newer issuer must go on signing its CRL, and a revoked one must stay revoked.
 async fn keep_issuers(rollback: &mut Rollback) -> Result<(), VaultError> {
     let (live, restored) = (&*rollback.live, &*rollback.restored);
-    let (issuers, keys) = (Issuer::all(restored).await?, Key::all(restored).await?);
-    let mut needed_keys = BTreeSet::new();
+    let (issuers, mut keeps_any) = (Issuer::all(restored).await?, false);
     for issuer in Issuer::all(live).await? {
         let mut kept = Issuer::clone(&issuer);
         match issuers.iter().find(|it| it.id == issuer.id) {
             Some(old) if old.revoked || !issuer.revoked => continue,
             Some(old) => kept.name.clone_from(&old.name),
-            None if issuers.iter().any(|it| it.name == issuer.name) => kept.name.clear(),
+            None if issuers.iter().any(|it| it.name == issuer.name) => {
+                let path = format!("issuer/{}", kept.id);
+                (rollback.side_effects).extend(unname(&mut kept.name, path));
+            }
             None => {}
         }
         kept.put(restored, &format!("{ISSUERS}{}", kept.id));
-        needed_keys.insert(kept.key_id);
-    }
-    for key in Key::all(live).await? {
-        if needed_keys.contains(&key.id) && keys.iter().all(|it| it.id != key.id) {
-            let mut kept = Key::clone(&key);
-            if keys.iter().any(|it| it.name == key.name) {
-                kept.name.clear();
-            }
-            kept.put(restored, &format!("{KEYS}{}", kept.id));
-        }
+        keeps_any = true;
     }
     let (now, then) = (
         Issuer::default_id(live).await?,
         Issuer::default_id(restored).await?,
     );
-    if then.is_empty() && !needed_keys.is_empty() {
+    if then.is_empty() && keeps_any {
         (rollback.kept).extend([DEFAULT_ISSUER, DEFAULT_KEY].map(str::to_owned));
     } else if now != then && !now.is_empty() {
         let effect = "the default issuer goes back, so this CRL lists another issuer's revocations";
@@ -135,4 +129,33 @@ async fn keep_issuers(rollback: &mut Rollback) -> Result<(), VaultError> {
         rollback.kept.push(DEFAULT_ISSUER.to_owned());
     }
     Ok(())
+}
+
+/// A newer key belongs to a newer issuer, or to a CSR that a CA may have signed already.
+async fn keep_keys(rollback: &mut Rollback) -> Result<(), VaultError> {
+    let issuers = Issuer::all(&*rollback.live).await?;
+    let keys = Key::all(&*rollback.restored).await?;
+    for key in Key::all(&*rollback.live).await? {
+        if keys.iter().any(|it| it.id == key.id) {
+            continue;
+        }
+        let (mut kept, path) = (Key::clone(&key), format!("key/{}", key.id));
+        if issuers.iter().all(|it| it.key_id != key.id) {
+            let effect = "the key is lost, so a certificate that is issued for its CSR is unusable";
+            rollback.undoes("pending key", &path, effect);
+        }
+        if keys.iter().any(|it| it.name == key.name) {
+            (rollback.side_effects).extend(unname(&mut kept.name, path));
+        }
+        kept.put(&*rollback.restored, &format!("{KEYS}{}", kept.id));
+    }
+    Ok(())
+}
+
+/// Clears a name that the snapshot has for something else.
+fn unname(name: &mut String, path: String) -> Option<Consequence> {
+    let name = Some(std::mem::take(name)).filter(|it| !it.is_empty())?;
+    let effect =
+        format!("it stays, but loses the name {name:?}, which the snapshot has for another");
+    Some(Consequence::new("PKI name", path, effect))
 }

@@ -11,7 +11,9 @@ use super::external::{Report, is_own};
 use super::loaded_snapshot::entries::LoadedReader;
 use super::restore::Plan;
 use super::{Backups, credentials};
-use crate::logical::{Backend, COMPARED_FOLDERS, Consequence, External, Rollback, bad};
+use crate::logical::{
+    Backend, COMPARED_FOLDERS, Consequence, External, PASSWORD_POLICIES, Rollback, bad,
+};
 use crate::physical::{PhysicalError, Reader, RestoreEntries};
 use crate::vault::mounts::{MountStorage, MountTable, StoredMount};
 use crate::vault::replication::new_fence;
@@ -33,6 +35,8 @@ pub(super) struct Comparison {
     pub(super) dropped: BTreeSet<String>,
     /// As in a [`Rollback`].
     managed: Arc<BTreeMap<String, String>>,
+    /// As in a [`Rollback`], of all mounts.
+    password_policies: BTreeSet<String>,
 }
 
 /// How a preserving restore changes the archive's entries.
@@ -118,6 +122,7 @@ impl Backups {
             merged: Vec::new(),
             dropped: BTreeSet::new(),
             managed: Arc::default(),
+            password_policies: BTreeSet::new(),
         };
         let report = &mut plan.report;
         let engines = comparison.compare_engines(report).await;
@@ -182,6 +187,34 @@ impl Comparison {
                 (report.external).add(Consequence::new(LEASE, name, effect));
             }
         }
+        match report.options.preserve_external {
+            true => self.keep_password_policies(report).await,
+            false => Ok(()),
+        }
+    }
+
+    /// Without its policy, a kept connection or role could make no password.
+    async fn keep_password_policies(&mut self, report: &mut Report) -> Result<()> {
+        for name in self.password_policies.iter().filter(|it| !it.is_empty()) {
+            let key = format!("{PASSWORD_POLICIES}{name}");
+            let item = |effect| {
+                Consequence::new(
+                    "password policy",
+                    format!("sys/policies/password/{name}"),
+                    effect,
+                )
+            };
+            match (self.restored.value(&key).await?, self.live.value(&key).await?) {
+                (None, Some(_)) => {
+                    report.preserved.add(item("kept"));
+                    self.kept.push(key);
+                }
+                (Some(then), Some(now)) if then != now => report.external.add(item(
+                    "it goes back to the snapshot's rules, also for the connections and roles that stay",
+                )),
+                _ => {}
+            }
+        }
         Ok(())
     }
 
@@ -222,6 +255,7 @@ impl Comparison {
                 .extend(compare_leases(states, &path, &mut self.kept).await?);
         }
         let undoes_any = !found.undone.is_empty();
+        self.password_policies.append(&mut found.password_policies);
         let named = |item: Consequence| Consequence {
             name: format!("{path}{}", item.name),
             ..item
@@ -286,7 +320,7 @@ fn is_compared(key: &str) -> bool {
         Some("logical") => segments
             .nth(1)
             .is_some_and(|it| COMPARED_FOLDERS.contains(&it)),
-        _ => key.starts_with(LEASES),
+        _ => key.starts_with(LEASES) || key.starts_with(PASSWORD_POLICIES),
     };
     is_of_engine || credentials::is_compared(key)
 }
