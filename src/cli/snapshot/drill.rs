@@ -185,6 +185,7 @@ fn report(proof: &Proof) -> Ending {
         });
     print_table(["mount", "type", "entries", "bytes", "unreadable"], rows);
     print!("\n{}", lines("not supported", &proof.unsupported));
+    print!("{}", lines("warning", &proof.audit_devices));
     if !proof.is_sealed {
         println!(
             "its checksums are not sealed with these keys, so a running cluster restores it only with -force"

@@ -52,7 +52,7 @@ impl Items {
         }
     }
 
-    fn push(&mut self, kind: &'static str, name: &str, effect: impl Into<String>) {
+    pub(super) fn push(&mut self, kind: &'static str, name: &str, effect: impl Into<String>) {
         self.add(Consequence::new(kind, name, effect));
     }
 
@@ -60,7 +60,7 @@ impl Items {
         self.push("unreadable entry", reason, "this list is incomplete");
     }
 
-    fn shown(&self) -> Vec<Value> {
+    pub(super) fn shown(&self) -> Vec<Value> {
         let mut shown = Vec::new();
         for (kind, (items, count)) in &self.0 {
             let item =

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use super::Backups;
 use super::archived::{Archived, PeerKeyringAfter};
+use super::audit_devices::may_have_devices;
 use super::external::Report;
 use super::restore::{AcceptedSnapshot, Plan, accepted, check_seal, examined, verified_archive};
 use crate::barrier::{UnsealKey, random_bytes};
@@ -92,11 +93,16 @@ impl Backups {
         self.storage.log()?.check_room_to_found(archived.bytes)?;
         let mut report = Report::new(options);
         report.options.drill |= self.storage.drill_member().is_some();
+        let keys = match !report.is_drill() || may_have_devices(&archived) {
+            true => self.unwrapped(&archived).await,
+            false => None,
+        };
         if !report.is_drill() {
-            report
-                .name_targets(&archived, self.unwrapped(&archived).await)
-                .await;
+            report.name_targets(&archived, keys.clone()).await;
         }
+        (report.external)
+            .name_audit_devices(&self.storage, &archived, keys)
+            .await;
         Ok(Plan {
             archived,
             opened: None,

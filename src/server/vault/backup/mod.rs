@@ -1,6 +1,7 @@
 //! Saving and restoring snapshots, scheduled snapshots, and the loaded snapshot.
 
 mod archived;
+mod audit_devices;
 pub(super) mod auto_snapshots;
 mod credentials;
 pub(super) mod damage;

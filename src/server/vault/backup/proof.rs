@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::Backups;
+use super::external::Items;
 use super::restore::verified_archive;
 use crate::barrier::{KEYRING_PATH, UPGRADES};
 use crate::vault::auto_seal::RECOVERY_KEY;
@@ -52,6 +53,8 @@ pub struct Proof {
     pub is_sealed: bool,
     /// As in a dry run.
     pub unsupported: Value,
+    /// The audit devices that would accept no record on this host, as a dry run lists them.
+    pub audit_devices: Value,
 }
 
 impl Backups {
@@ -69,7 +72,10 @@ impl Backups {
                 .check_seal(self.seal.archive_seal(&then).await?)
                 .await
         };
+        let mut devices = Items::default();
+        (devices.check_audit_devices(&session, &self.storage.settings().audit)).await;
         let mut proof = Proof {
+            audit_devices: devices.shown().into(),
             is_sealed: sealed.await.is_ok(),
             unsupported: serde_json::json!(unsupported::report(&session).await?),
             ..Proof::default()

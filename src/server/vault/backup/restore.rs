@@ -125,6 +125,9 @@ impl Backups {
         // Verification may have taken minutes, during which leadership may have changed.
         self.name_effects(&self.storage.session().await?, &mut plan)
             .await?;
+        (plan.report.external)
+            .name_audit_devices(&self.storage, &plan.archived, plan.opened.clone())
+            .await;
         Ok(plan)
     }
 
