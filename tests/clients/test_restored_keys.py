@@ -84,3 +84,13 @@ def test_password_policies_of_a_kept_mount_stay(world):
     status = read(cluster, STATUS)
     assert named(status["external"]) == {("password policy", "sys/policies/password/changed")}
     assert ("password policy", "sys/policies/password/main") in named(status["preserved"])
+
+
+def test_refusal_that_advises_a_move_says_that_it_drops_accounts(world):
+    cluster, snapshot = world.cluster, save(world.cluster)
+    cluster.nodes[0].request("DELETE", "sys/mounts/transit", cluster.root_token)
+    post(cluster, "sys/remount", **{"from": "database", "to": "transit"})
+    account = read(cluster, "transit/creds/r")
+    refusal = send(cluster, snapshot, 400, preserve_external=True)
+    assert "secrets move" in refusal and "drops their database accounts" in refusal
+    assert world.database.admits(account["username"], account["password"])

@@ -289,7 +289,9 @@ impl Comparison {
         {
             return bad(format!(
                 "preserve_external cannot keep the mount {path}, because the snapshot has another \
-                 at {}: move it with `secrets move`, or restore without preserve_external",
+                 at {}. Move it with `secrets move`, which revokes its leases and so drops their \
+                 database accounts, or restore without preserve_external, which loses its keys, \
+                 passwords and leases",
                 other.api_path()
             ));
         } else if live.is_legacy || restored.is_legacy {

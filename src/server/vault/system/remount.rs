@@ -92,7 +92,8 @@ async fn remount(call: &Call) -> Result<Option<Response>> {
             if let Err(error) = revoke_again(call, source).await {
                 response.warnings.push(format!(
                     "the mount was moved, but tokens or leases created during the move may still be \
-                     valid: {error}; revoke them with sys/leases/revoke-prefix/{source}"
+                     valid: {error}; revoke them with sys/leases/revoke-prefix/{source}, which also \
+                     drops the database accounts of all leases below that path"
                 ));
             }
             Ok(Some(response))

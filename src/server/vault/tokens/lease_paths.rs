@@ -124,7 +124,8 @@ impl Tokens {
             0 => Ok(response),
             count => bad(format!(
                 "{count} lease(s) belong to an engine that Holdfast does not serve: revoke those \
-                 credentials in their own system, then write to sys/leases/revoke-force/{}",
+                 credentials in their own system, then write to sys/leases/revoke-force/{}, which \
+                 ends all leases below that path and drops the database accounts that it can",
                 prefix.trim_end_matches('/')
             )),
         }
