@@ -88,7 +88,9 @@ def test_tokens(fresh_cluster, preserves):
         time.sleep(0.5)
 
     tokens = (parent, child, former, orphan, spent, limited, custom)
-    undone = {("token", it["accessor"]) for it in tokens} | {
+    undone = {
+        ("live token" if it in (orphan, limited) else "token", it["accessor"]) for it in tokens
+    } | {
         ("token renewal", periodic["accessor"]),
         ("wrapping token", wrapped["accessor"]),
         ("auth role", "auth/token/roles/gone"),
@@ -310,3 +312,40 @@ def test_token_stays_revoked_when_the_leader_is_killed_during_the_restore(fresh_
         replicas.restart(active, cluster.keys)
         await_that("a leader", lambda: works(cluster, {"client_token": cluster.root_token}))
         assert not works(cluster, token)
+
+
+def test_deleted_alias_and_tightened_token_role_stay_and_a_disabled_entity_is_named(single):
+    def policies():
+        return ask(single, "POST", "auth/up/login/bob", password="p").json()["auth"]["policies"]
+
+    post(single, "sys/auth/up", type="userpass")
+    post(single, "auth/up/users/bob", password="p")
+    ops = post(single, "identity/entity", name="ops", policies=["admin"])["data"]["id"]
+    mount = read(single, "sys/auth")["up/"]["accessor"]
+    alias = post(
+        single, "identity/entity-alias", name="bob", canonical_id=ops, mount_accessor=mount
+    )
+    post(single, "identity/entity", name="away", disabled=True)
+    post(single, "auth/token/roles/r", allowed_policies="admin")
+    assert "admin" in policies()
+    snapshot = save(single)
+    delete(single, f"identity/entity-alias/id/{alias['data']['id']}")
+    post(single, "identity/entity/name/away", disabled=False)
+    post(single, "auth/token/roles/r", allowed_policies="default")
+    report = send(single, snapshot, 200, dry_run=True, preserve_revocations=True)
+    assert named(report["external"]) == {("entity", "identity/entity/name/away")}
+    assert ("entity", "identity/entity/name/ops") in named(report["preserved"])
+    send(single, snapshot, preserve_revocations=True)
+    assert policies() == ["default"]
+    assert read(single, "auth/token/roles/r")["allowed_policies"] == ["default"]
+
+
+def test_snapshot_without_a_root_token_warns_of_a_lockout(single):
+    post(
+        single, "sys/policy/admin", policy='path "*" { capabilities = ["read", "update", "sudo"] }'
+    )
+    admin = create(single, policies=["admin"], no_parent=True)["client_token"]
+    post(single, "auth/token/revoke-self")
+    single.root_token = admin
+    report = send(single, save(single), 200, dry_run=True, preserve_revocations=True)
+    assert named(report["external"]) == {("root token", "auth/token/")}

@@ -66,7 +66,10 @@ async fn compare_key(rollback: &mut Rollback, name: &str) -> Result<(), VaultErr
                 .to_owned();
             if !missing(&old, &present).is_empty() {
                 let other = rename(rollback, restored, &old).await?;
-                effect += &format!(". The snapshot's key comes back as {other:?}");
+                effect += &format!(
+                    ". The snapshot's key comes back as {other:?}, and decrypts even versions that were \
+                     retired or trimmed since: delete it if you do not need them"
+                );
             }
             (rollback.side_effects).push(Consequence::new(KIND, shown, effect));
         }

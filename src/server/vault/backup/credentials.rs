@@ -40,10 +40,13 @@ impl Comparison {
         {
             report.external.add(lockout);
         }
-        let mut writes = batch();
-        let mut undone = tokens.compare_roles(&mut writes).await?;
-        undone.extend(identity::rollback::compare((&live, &restored), &mut writes).await?);
-        self.record(report, undone, writes, Vec::new());
+        let (mut writes, mut kept) = (batch(), Vec::new());
+        let mut undone = tokens.compare_roles(&mut writes, &mut kept).await?;
+        let (revived, blocked) =
+            identity::rollback::compare((&live, &restored), &mut writes).await?;
+        undone.extend(revived);
+        blocked.into_iter().for_each(|it| report.external.add(it));
+        self.record(report, undone, writes, kept);
         let now = MountTable::read(&live).await?;
         let then = MountTable::read(&restored).await?;
         for mount in then.auths().filter(|it| !it.entry.is_tainted()) {

@@ -8,20 +8,21 @@ use crate::logical::Consequence;
 use crate::vault::Result;
 use crate::vault::storage::{Batch, Session};
 
-/// What an exact restore would undo. The writes in `batch` prevent that.
+/// What an exact restore would undo, which the writes in `batch` prevent, and the entities that any
+/// restore disables again.
 pub(crate) async fn compare(
     (live, restored): (&Session, &Session),
     batch: &mut Batch<'_>,
-) -> Result<Vec<Consequence>> {
+) -> Result<(Vec<Consequence>, Vec<Consequence>)> {
     let (live, mut edit) = (
         IdentityStore::read(live).await?,
         Edit::begin(restored).await?,
     );
     let (then, mut undone) = (edit.store.clone(), Vec::new());
-    let mut name = |entity: &Entity, effect: &str| {
-        let name = format!("identity/entity/name/{}", entity.name);
-        undone.push(Consequence::new("entity", name, effect));
-    };
+    let (mut name, mut blocked) = (
+        |entity: &Entity, effect: &str| undone.push(item(entity, effect)),
+        Vec::new(),
+    );
     let mut ended = BTreeSet::new();
     for entity in then.entities.records_from("") {
         let effect = match live.entity(&entity.id) {
@@ -29,7 +30,26 @@ pub(crate) async fn compare(
             Some(heir) if heir.disabled && heir.id != entity.id => {
                 "it was merged into a disabled entity, and its tokens and logins work again"
             }
-            Some(_) => continue,
+            Some(heir) => {
+                if entity.disabled && !heir.disabled {
+                    blocked.push(item(
+                        entity,
+                        "it is disabled again, with its tokens and logins",
+                    ));
+                }
+                let present = logins(&heir);
+                if !logins(entity).is_subset(&present) {
+                    name(
+                        entity,
+                        "it has lost an alias, whose login gets its policies again",
+                    );
+                    let mut entity = Entity::clone(entity);
+                    (entity.aliases)
+                        .retain(|it| present.contains(&(&*it.mount_accessor, &*it.name)));
+                    edit.put_entity(entity);
+                }
+                continue;
+            }
         };
         name(entity, effect);
         ended.insert(entity.id.clone());
@@ -52,7 +72,15 @@ pub(crate) async fn compare(
         tokio::task::consume_budget().await;
     }
     edit.write(batch)?;
-    Ok(undone)
+    Ok((undone, blocked))
+}
+
+fn item(entity: &Entity, effect: &str) -> Consequence {
+    Consequence::new(
+        "entity",
+        format!("identity/entity/name/{}", entity.name),
+        effect,
+    )
 }
 
 fn logins(entity: &Entity) -> BTreeSet<(&str, &str)> {

@@ -17,13 +17,14 @@ use crate::vault::Result;
 use crate::vault::storage::{Batch, Session};
 
 const TOKEN: &str = "token";
+/// Unlike a [`TOKEN`], it is still in use, so nobody should revoke it after the restore.
+const LIVE_TOKEN: &str = "live token";
 const DISPLAY_NAME_CHARS_MAX: usize = 64;
 
 /// Compares the snapshot's tokens with the live ones.
 pub(crate) struct Revival<'a> {
     live: &'a Session,
     restored: &'a Session,
-    has_ended_root: bool,
     has_valid_root: bool,
 }
 
@@ -44,7 +45,6 @@ impl<'a> Revival<'a> {
         Self {
             live,
             restored,
-            has_ended_root: false,
             has_valid_root: false,
         }
     }
@@ -72,7 +72,6 @@ impl<'a> Revival<'a> {
             if !then.is_valid() {
                 return Ok(Vec::new());
             }
-            self.has_ended_root |= entry.is_root();
             put_mark(batch, &then.token);
             put_ended(self.restored, batch, &then.token, false).await?;
             return Ok(vec![match entry.policies() == [wrapping::POLICY] {
@@ -83,11 +82,11 @@ impl<'a> Revival<'a> {
         self.has_valid_root |= entry.is_root();
         let mut undone = Vec::new();
         if now.token.entry.num_uses < entry.num_uses {
-            undone.push(then.item(TOKEN, "gets its spent uses back"));
+            undone.push(then.item(LIVE_TOKEN, "gets its spent uses back"));
         }
         let parent = entry.parent.as_str();
         if !parent.is_empty() && now.token.entry.parent.as_str().is_empty() {
-            undone.push(then.item(TOKEN, "was orphaned, and ends with its parent again"));
+            undone.push(then.item(LIVE_TOKEN, "was orphaned, and ends with its parent again"));
             let parent = name_of(&present_salt(self.restored).await?, parent);
             batch.delete(&format!("{PARENT_PREFIX}{parent}/{name}"));
         }
@@ -106,27 +105,41 @@ impl<'a> Revival<'a> {
         Ok(undone)
     }
 
-    /// The token roles that were deleted, which `batch` deletes again.
-    pub(crate) async fn compare_roles(&self, batch: &mut Batch<'_>) -> Result<Vec<Consequence>> {
+    /// The token roles that were deleted, which `batch` deletes again, or changed, which are `kept`.
+    pub(crate) async fn compare_roles(
+        &self,
+        batch: &mut Batch<'_>,
+        kept: &mut Vec<String>,
+    ) -> Result<Vec<Consequence>> {
         let mut undone = Vec::new();
         for name in self.restored.reader.list(ROLES).await? {
             let key = format!("{ROLES}{name}");
-            if self.live.stored(&key).await?.is_none() {
-                batch.delete(&key);
-                let name = format!("auth/token/roles/{name}");
-                let effect = "it was deleted, and creates tokens again";
-                undone.push(Consequence::new("auth role", name, effect));
-            }
+            let effect = match self.live.value(&key).await? {
+                None => {
+                    batch.delete(&key);
+                    "it was deleted, and creates tokens again"
+                }
+                present if present == self.restored.value(&key).await? => continue,
+                Some(_) => {
+                    kept.push(key);
+                    "it was changed, and creates tokens under its earlier restrictions again"
+                }
+            };
+            undone.push(Consequence::new(
+                "auth role",
+                format!("auth/token/roles/{name}"),
+                effect,
+            ));
         }
         Ok(undone)
     }
 
     /// After all tokens: a warning if the preserved revocations leave no root token.
     pub(crate) fn lockout(&self) -> Option<Consequence> {
-        let effect = "the snapshot's root tokens stay revoked, and later ones are lost: log in \
-                      another way, or run `operator generate-root`";
-        (self.has_ended_root && !self.has_valid_root)
-            .then(|| Consequence::new("root token", "auth/token/", effect))
+        let effect = "no root token remains, and tokens and logins that are newer than the snapshot \
+                      are lost: make sure that an older login works. `operator generate-root` needs \
+                      a token, or a listener with disable_unauthed_generate_root_endpoints = false";
+        (!self.has_valid_root).then(|| Consequence::new("root token", "auth/token/", effect))
     }
 }
 
