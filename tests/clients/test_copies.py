@@ -169,15 +169,21 @@ def test_restarted_primary_acts_once_its_secondary_has_polled_or_has_had_its_tim
 def recover(cluster, tmp_path, snapshot, keys=(), code=0):
     (tmp_path / "file").write_bytes(snapshot)
     (tmp_path / "keys").write_text("\n".join(keys))
-    flags = [f"-snapshot={tmp_path / 'file'}"] + [f"-unseal-key-file={tmp_path / 'keys'}"] * bool(keys)
+    flags = [f"-snapshot={tmp_path / 'file'}"] + [f"-unseal-key-file={tmp_path / 'keys'}"] * bool(
+        keys
+    )
     node = cluster.nodes[0]
-    output = holdfast("kv", "recover", *flags, "kv/late", node=node, token=cluster.root_token, code=code)
+    output = holdfast(
+        "kv", "recover", *flags, "kv/late", node=node, token=cluster.root_token, code=code
+    )
     assert not any(key in output + node.log.read_text() for key in keys)
     return output
 
 
 @pytest.mark.parametrize("west_seal", [static("other"), ""], ids=["auto", "shamir"])
-def test_last_writes_of_a_primary_under_another_seal_are_recovered(fresh_cluster, tmp_path, west_seal):
+def test_last_writes_of_a_primary_under_another_seal_are_recovered(
+    fresh_cluster, tmp_path, west_seal
+):
     east = form(fresh_cluster(1, formed=False), static())
     west = form(fresh_cluster(1, formed=False), west_seal)
     stranger = form(fresh_cluster(1, formed=False))
@@ -193,7 +199,9 @@ def test_last_writes_of_a_primary_under_another_seal_are_recovered(fresh_cluster
 
 
 @pytest.mark.parametrize("seal", [static(), ""], ids=["auto", "shamir"])
-def test_writes_after_a_volume_image_and_a_change_of_keys_are_recovered(fresh_cluster, tmp_path, seal):
+def test_writes_after_a_volume_image_and_a_change_of_keys_are_recovered(
+    fresh_cluster, tmp_path, seal
+):
     cluster = form(fresh_cluster(1, formed=False), seal)
     (node,), old_keys = cluster.nodes, cluster.keys
     node.stop()

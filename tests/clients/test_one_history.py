@@ -110,7 +110,9 @@ def test_node_on_a_restored_dump_cannot_join(stack, tmp_path, has_run_a_drill):
     subprocess.run([programs / "psql", "-qX", scratch], input=dump, capture_output=True, check=True)
     if has_run_a_drill:
         term = "jsonb_set(convert_from(value, 'UTF8')::jsonb, '{term}', '99')::text"
-        later = f"UPDATE openbao_kv_store SET value = convert_to({term}, 'UTF8') WHERE key = 'fence'"
+        later = (
+            f"UPDATE openbao_kv_store SET value = convert_to({term}, 'UTF8') WHERE key = 'fence'"
+        )
         subprocess.run([programs / "psql", "-qX", scratch, "-c", later], check=True)
 
     node = SharedNode("node4", tmp_path, stanza(scratch + "?sslmode=disable"))
@@ -122,7 +124,9 @@ def test_node_on_a_restored_dump_cannot_join(stack, tmp_path, has_run_a_drill):
     assert len(members["config"]["servers"]) == 3
 
 
-@pytest.mark.parametrize(("route", "hardened"), [("hosts", False), ("hosts", True), ("pgbouncer", False)])
+@pytest.mark.parametrize(
+    ("route", "hardened"), [("hosts", False), ("hosts", True), ("pgbouncer", False)]
+)
 def test_no_node_uses_the_old_primary(stack, tmp_path, route, hardened):
     site = Site(stack, tmp_path, route, hardened=hardened)
     cluster = site.cluster
@@ -155,7 +159,9 @@ def test_no_node_uses_the_old_primary(stack, tmp_path, route, hardened):
 
 
 @pytest.mark.parametrize("route", ["hosts", "pgbouncer"])
-def test_every_node_names_the_loss_of_a_lagging_replica_until_it_is_acknowledged(stack, tmp_path, route):
+def test_every_node_names_the_loss_of_a_lagging_replica_until_it_is_acknowledged(
+    stack, tmp_path, route
+):
     site = Site(stack, tmp_path, route)
     cluster, active = site.cluster, site.cluster.await_active()
     token = site.lose_a_revocation()
@@ -210,7 +216,9 @@ def test_member_on_a_promoted_copy_does_not_take_the_cluster_there(stack, tmp_pa
     stray.await_outage("another database")
     fence = "SELECT md5(value) FROM openbao_kv_store WHERE key = 'fence'"
     before, active = site.new.query(fence), cluster.await_active()
-    active.request("POST", "sys/storage/raft/transfer-leader", site.root, json={"server_id": stray.name})
+    active.request(
+        "POST", "sys/storage/raft/transfer-leader", site.root, json={"server_id": stray.name}
+    )
     await_that("a try", lambda: "failed to take over the storage" in stray.log.read_text())
     site.write("secret", "after")
     assert site.values("secret").count("after") == 2
@@ -226,10 +234,16 @@ def test_cluster_moves_to_a_dump_on_another_server(stack, tmp_path):
         node.kill()
     other = stack.enter_context(contextlib.closing(Postgres())).start()
     source, target = (it.url.partition("?")[0] for it in (site.old, other))
-    dump = subprocess.run([other.programs / "pg_dump", "-O", source], capture_output=True, check=True)
-    subprocess.run([other.programs / "psql", "-qX", target], input=dump.stdout, capture_output=True, check=True)
+    dump = subprocess.run(
+        [other.programs / "pg_dump", "-O", source], capture_output=True, check=True
+    )
+    subprocess.run(
+        [other.programs / "psql", "-qX", target], input=dump.stdout, capture_output=True, check=True
+    )
     for node in site.cluster.nodes:
-        node.config.write_text(node.config.read_text().replace(site.url(site.old, site.new), other.url))
+        node.config.write_text(
+            node.config.read_text().replace(site.url(site.old, site.new), other.url)
+        )
         node.start()
     with ThreadPoolExecutor() as pool:
         list(pool.map(lambda node: node.unseal(site.cluster.keys[:2]), site.cluster.nodes))
@@ -258,7 +272,9 @@ def test_stop_of_one_member_holds_while_that_member_is_down(stack, tmp_path):
     site = Site(stack, tmp_path, "hosts")
     cluster, strict = site.cluster, site.cluster.standbys()[0]
     text = strict.config.read_text()
-    strict.config.write_text(text.replace("  connection_url", 'on_rollback = "stop"\n connection_url'))
+    strict.config.write_text(
+        text.replace("  connection_url", 'on_rollback = "stop"\n connection_url')
+    )
     restart(strict, cluster.keys)
     time.sleep(4)
     strict.kill()

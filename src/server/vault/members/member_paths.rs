@@ -104,7 +104,7 @@ impl Members {
                     .await?;
                 return Ok(Response::default());
             }
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(error),
         };
         if ask.dry_run {
             return Ok(data(object(forecast_json(forecast))));
