@@ -78,7 +78,9 @@ onSubmit("restore-form", async () => {
     const next = report.seals ? " Unseal with the snapshot's keys." : "";
     notify(`Restored ${name}.${next}`, "good");
     input("restore-file").value = "";
-    for (const option of ["force", "drill", "preserve", "revocations"]) input(`restore-${option}`).checked = false;
+    for (const option of ["force", "drill", "preserve", "revocations"]) {
+      input(`restore-${option}`).checked = false;
+    }
   } catch (error) {
     const text = isUncertain(error)
       ? `The outcome of the restore is unknown: ${reason(error)}. Check the data before you retry.`
