@@ -26,9 +26,7 @@ pub trait StateMachine: Send + Sized + 'static {
     /// use a persistent data structure for a large state.
     fn view(&self) -> Self::View;
 
-    /// Writes a snapshot, on a background thread. The node calls this twice for a view, first to
-    /// measure it, and both calls must write the same number of bytes. An error of the state
-    /// machine itself stops the node.
+    /// Writes a snapshot, on a background thread. An error of the state machine itself stops the node.
     fn save(view: &Self::View, to: &mut SnapshotWriter<'_>) -> io::Result<()>;
 
     /// Fills a new state machine with all that `save` wrote on this node or another.
@@ -44,14 +42,30 @@ pub trait StateMachine: Send + Sized + 'static {
 /// A committed command.
 #[derive(Clone, Copy)]
 pub struct Command<'a> {
-    entry: &'a Entry,
+    index: u64,
+    /// `None` if a test has made it.
+    entry: Option<&'a Entry>,
     bytes: &'a [u8],
 }
 
 impl<'a> Command<'a> {
+    /// A command for a test of `apply`.
+    pub fn new(index: u64, bytes: &'a [u8]) -> Self {
+        let entry = None;
+        Self {
+            index,
+            entry,
+            bytes,
+        }
+    }
+
     pub(crate) fn of(entry: &'a Entry) -> Option<Self> {
         match &entry.payload {
-            EntryPayload::Command(bytes) => Some(Self { entry, bytes }),
+            EntryPayload::Command(bytes) => Some(Self {
+                index: entry.index.0,
+                entry: Some(entry),
+                bytes,
+            }),
             EntryPayload::Noop | EntryPayload::Membership(_) => None,
         }
     }
@@ -63,10 +77,11 @@ impl<'a> Command<'a> {
 
     /// Its log index. Indexes increase, with gaps for Raft's own entries.
     pub fn index(self) -> u64 {
-        self.entry.index.0
+        self.index
     }
 }
 
+/// The entry of a command that the node applies.
 pub fn entry_of(command: Command<'_>) -> &Entry {
-    command.entry
+    command.entry.expect("only the node calls this machine")
 }

@@ -4,12 +4,12 @@ use std::fmt;
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 
-use holdfast_node::StateMachine;
 use holdfast_node::extension::Extension;
 use holdfast_node::lifecycle::opening::Owners;
 use holdfast_node::plain::Plain;
-use holdfast_node::snapshots::{Snapshots, content};
+use holdfast_node::snapshots::Snapshots;
 use holdfast_node::stepped::Setup;
+use holdfast_node::{SnapshotWriter, StateMachine};
 
 use super::application::{Application, Node, Opened};
 use super::run::run_with;
@@ -89,10 +89,14 @@ impl<M: StateMachine> Application for &Simulation<M> {
     fn inspect(&self, node: &Node<Self>) -> Result<u64, String> {
         let (view, mut hasher) = (node.view(), DefaultHasher::new());
         self.invariants.iter().try_for_each(|check| check(&view))?;
-        let save = || content::to_vec(&node.session.snapshots, |to| M::save(&view, to));
         match node.parts.apply.state.machine.digest() {
             Some(digest) => hasher.write_u128(digest),
-            None => hasher.write(&save().map_err(|it| format!("failed to save a view: {it}"))?),
+            None => {
+                let mut bytes = Vec::new();
+                let saved = M::save(&view, &mut SnapshotWriter::new(&mut bytes));
+                saved.map_err(|it| format!("failed to save a view: {it}"))?;
+                hasher.write(&bytes);
+            }
         }
         Ok(hasher.finish())
     }

@@ -1,12 +1,12 @@
 //! A state machine's access to the content of a snapshot file.
 //!
-//! The file holds sorted records, and its header counts them. A state machine writes either its own
-//! records or a byte stream. A stream becomes numbered records of `CHUNK_BYTES`, so the writer
-//! measures it in a first pass instead of holding it in memory.
+//! The file holds sorted records. A state machine writes either its own records or a byte stream.
+//! A stream becomes numbered records of `CHUNK_BYTES`, which go to the disk as they fill.
 
 use std::io::{self, Read, Write};
 
 use super::files::Snapshots;
+use crate::snapshot::format::UNCOUNTED;
 use crate::snapshot::{self, SnapshotError, SnapshotInfo};
 use crate::types::{ClusterId, Pair, Record, SnapshotMeta, StateHeader};
 
@@ -23,12 +23,18 @@ pub struct Target<'a> {
 }
 
 /// The buffered output of [`StateMachine::save`](crate::StateMachine::save).
-pub struct SnapshotWriter<'a> {
+pub struct SnapshotWriter<'a>(Sink<'a>);
+
+enum Sink<'a> {
+    Memory(&'a mut Vec<u8>),
+    File(Box<FileSink<'a>>),
+}
+
+struct FileSink<'a> {
     target: &'a Target<'a>,
-    /// `None` while the stream is measured.
+    /// Created with the first chunk, when it is known whether others follow.
     file: Option<snapshot::SnapshotWriter>,
     chunk: Vec<u8>,
-    chunk_bytes: usize,
     chunk_count: u64,
     /// The state machine has written its own records.
     is_finished: bool,
@@ -44,44 +50,29 @@ pub struct SaveError(io::Error);
 /// Writes a snapshot file with the output of `save`.
 pub fn write(
     target: &Target,
-    save: impl Fn(&mut SnapshotWriter) -> io::Result<()>,
+    save: impl FnOnce(&mut SnapshotWriter) -> io::Result<()>,
 ) -> io::Result<()> {
-    let pass = |file| target.pass(file, CHUNK_BYTES, &save);
-    let measured = pass(None)?;
-    if measured.is_finished {
-        return Ok(());
-    }
-    let mut written = pass(Some(target.create(StateHeader {
-        state_machine_version: STREAM_VERSION,
-        entry_count: measured.chunk_count + 1,
-        ..StateHeader::default()
-    })?))?;
-    if !written.has_failed
-        && !measured.has_failed
-        && (written.chunk_count, written.chunk.len())
-            != (measured.chunk_count, measured.chunk.len())
-    {
-        let error = io::Error::other("it wrote one view with two different lengths");
-        return Err(io::Error::other(SaveError(error)));
-    }
-    written.end_chunk()?;
-    let file = written.file.expect("the second pass has a file");
-    file.finish().map(drop).map_err(io::Error::other)
-}
-
-/// Returns the stream that `save` writes, without creating a file.
-#[cfg(feature = "sim")]
-pub fn to_vec(
-    snapshots: &Snapshots,
-    save: impl Fn(&mut SnapshotWriter) -> io::Result<()>,
-) -> io::Result<Vec<u8>> {
-    let target = Target {
-        snapshots,
-        cluster: ClusterId([0; 16]),
-        meta: &SnapshotMeta::default(),
-        is_stopping: &|| false,
+    let mut to = SnapshotWriter(Sink::File(Box::new(FileSink {
+        target,
+        file: None,
+        chunk: Vec::new(),
+        chunk_count: 0,
+        is_finished: false,
+        has_failed: false,
+    })));
+    let saved = save(&mut to);
+    let Sink::File(mut sink) = to.0 else {
+        return Err(io::Error::other("the state machine replaced its writer"));
     };
-    Ok(target.pass(None, usize::MAX, save)?.chunk)
+    match saved {
+        Ok(()) if !sink.is_finished => sink.end_chunk(1)?,
+        Err(error) if !sink.has_failed && !sink.is_finished => {
+            return Err(io::Error::other(SaveError(error)));
+        }
+        result => return result,
+    }
+    let file = sink.file.expect("the first chunk has created it");
+    file.finish().map(drop).map_err(io::Error::other)
 }
 
 /// Writes the whole file from `records`, in place of a stream.
@@ -91,6 +82,9 @@ pub fn write_records(
     mut records: impl Iterator<Item = Record>,
 ) -> io::Result<()> {
     assert!(header.state_machine_version < STREAM_VERSION);
+    let Sink::File(to) = &mut to.0 else {
+        return Err(io::Error::other("records need a snapshot file"));
+    };
     assert!(!to.is_finished);
     to.is_finished = true;
     let mut file = to.target.create(header)?;
@@ -102,29 +96,6 @@ pub fn write_records(
 }
 
 impl Target<'_> {
-    fn pass(
-        &self,
-        file: Option<snapshot::SnapshotWriter>,
-        chunk_bytes: usize,
-        save: impl Fn(&mut SnapshotWriter) -> io::Result<()>,
-    ) -> io::Result<SnapshotWriter<'_>> {
-        let mut to = SnapshotWriter {
-            target: self,
-            file,
-            chunk: Vec::new(),
-            chunk_bytes,
-            chunk_count: 0,
-            is_finished: false,
-            has_failed: false,
-        };
-        match save(&mut to) {
-            Err(error) if !to.has_failed && !to.is_finished => {
-                Err(io::Error::other(SaveError(error)))
-            }
-            result => result.map(|()| to),
-        }
-    }
-
     fn create(&self, header: StateHeader) -> io::Result<snapshot::SnapshotWriter> {
         let file = (self.snapshots).writer(self.cluster, self.meta.clone(), header);
         file.map_err(io::Error::other)
@@ -138,17 +109,31 @@ impl Target<'_> {
     }
 }
 
-impl SnapshotWriter<'_> {
-    fn end_chunk(&mut self) -> io::Result<()> {
+impl<'a> SnapshotWriter<'a> {
+    /// A writer that appends to `bytes`, for a test of `save`.
+    pub fn new(bytes: &'a mut Vec<u8>) -> Self {
+        Self(Sink::Memory(bytes))
+    }
+}
+
+impl FileSink<'_> {
+    /// `entry_count` goes into the header, if this is the first chunk.
+    fn end_chunk(&mut self, entry_count: u64) -> io::Result<()> {
         if std::mem::replace(&mut self.has_failed, true) {
             return Err(io::Error::other("an earlier write failed"));
         }
         self.target.check_running()?;
-        if let Some(file) = &mut self.file {
-            let key = format!("{:016x}", self.chunk_count);
-            let (pair, staged) = (Pair::new(&key, &self.chunk), false);
-            (file.add(&Record { pair, staged })).map_err(io::Error::other)?;
-        }
+        let file = match &mut self.file {
+            Some(file) => file,
+            none => none.insert(self.target.create(StateHeader {
+                state_machine_version: STREAM_VERSION,
+                entry_count,
+                ..StateHeader::default()
+            })?),
+        };
+        let key = format!("{:016x}", self.chunk_count);
+        let (pair, staged) = (Pair::new(&key, &self.chunk), false);
+        (file.add(&Record { pair, staged })).map_err(io::Error::other)?;
         self.chunk.clear();
         (self.chunk_count, self.has_failed) = (self.chunk_count + 1, false);
         Ok(())
@@ -157,11 +142,15 @@ impl SnapshotWriter<'_> {
 
 impl Write for SnapshotWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.chunk.len() == self.chunk_bytes {
-            self.end_chunk()?;
+        let sink = match &mut self.0 {
+            Sink::Memory(all) => return all.write(bytes),
+            Sink::File(sink) => sink,
+        };
+        if sink.chunk.len() == CHUNK_BYTES {
+            sink.end_chunk(UNCOUNTED)?;
         }
-        let count = bytes.len().min(self.chunk_bytes - self.chunk.len());
-        self.chunk.write(&bytes[..count])
+        let count = bytes.len().min(CHUNK_BYTES - sink.chunk.len());
+        sink.chunk.write(&bytes[..count])
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -171,7 +160,14 @@ impl Write for SnapshotWriter<'_> {
 
 /// The buffered input of [`StateMachine::load`](crate::StateMachine::load). It returns only bytes
 /// whose checksum is valid.
-pub struct SnapshotReader<'a> {
+pub struct SnapshotReader<'a>(Source<'a>);
+
+enum Source<'a> {
+    Memory(&'a [u8]),
+    File(Box<FileSource<'a>>),
+}
+
+struct FileSource<'a> {
     snapshots: &'a Snapshots,
     info: &'a SnapshotInfo,
     count: &'a (dyn Fn() + Sync),
@@ -189,27 +185,36 @@ pub fn read(
     count: &(dyn Fn() + Sync),
     load: impl FnOnce(&mut SnapshotReader) -> io::Result<()>,
 ) -> io::Result<()> {
-    let mut from = SnapshotReader {
+    let mut from = SnapshotReader(Source::File(Box::new(FileSource {
         snapshots,
         info,
         count,
         records: None,
         chunk: io::Cursor::default(),
         error: None,
-    };
+    })));
     let mut loaded = load(&mut from);
     let is_stream = info.state.state_machine_version == STREAM_VERSION;
     if loaded.is_ok() && is_stream && matches!(from.read(&mut [0]), Ok(1)) {
         loaded = Err(io::Error::other("the state machine left bytes unread"));
     }
+    let Source::File(from) = from.0 else {
+        return Err(io::Error::other("the state machine replaced its reader"));
+    };
     // The checksum of the whole file is at its end.
-    let rest = || from.records?.find_map(Result::err);
-    (from.error.or_else(rest)).map_or(loaded, |error| Err(io::Error::other(error)))
+    let FileSource { records, error, .. } = *from;
+    let rest = || records?.find_map(Result::err);
+    (error.or_else(rest)).map_or(loaded, |error| Err(io::Error::other(error)))
 }
 
 /// The file and the progress counter, for a state machine that reads its own records.
-pub fn source<'a>(from: &SnapshotReader<'a>) -> (&'a SnapshotInfo, &'a (dyn Fn() + Sync)) {
-    (from.info, from.count)
+pub fn source<'a>(
+    from: &SnapshotReader<'a>,
+) -> io::Result<(&'a SnapshotInfo, &'a (dyn Fn() + Sync))> {
+    match &from.0 {
+        Source::File(from) => Ok((from.info, from.count)),
+        Source::Memory(_) => Err(io::Error::other("records need a snapshot file")),
+    }
 }
 
 /// The cause of an error of [`read`], if the file is corrupt and an older one may serve.
@@ -218,7 +223,23 @@ pub fn corruption(error: &io::Error) -> Option<&SnapshotError> {
     cause.is_about_content().then_some(cause)
 }
 
-impl SnapshotReader<'_> {
+impl<'a> SnapshotReader<'a> {
+    /// A reader of `bytes`, for a test of `load`.
+    pub fn new(bytes: &'a [u8]) -> Self {
+        Self(Source::Memory(bytes))
+    }
+}
+
+impl Read for SnapshotReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match &mut self.0 {
+            Source::Memory(bytes) => bytes.read(buffer),
+            Source::File(file) => file.read(buffer),
+        }
+    }
+}
+
+impl FileSource<'_> {
     fn next_record(&mut self) -> Result<Option<Record>, SnapshotError> {
         let records = match &mut self.records {
             Some(records) => records,
@@ -226,9 +247,7 @@ impl SnapshotReader<'_> {
         };
         records.next().inspect(|_| (self.count)()).transpose()
     }
-}
 
-impl Read for SnapshotReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.info.state.state_machine_version != STREAM_VERSION {
             return Err(io::Error::other("another application wrote this snapshot"));

@@ -206,7 +206,7 @@ impl Snapshots {
         header: StateHeader,
     ) -> Result<SnapshotWriter, SnapshotError> {
         // Starting threads and their buffers would cost more than writing a single record.
-        let is_large = 1 < header.entry_count + header.staged_count;
+        let is_large = 1 < header.entry_count.saturating_add(header.staged_count);
         match self.log_writes.as_ref().filter(|_| is_large) {
             Some(log) => self.files.overlapped_writer(cluster, meta, header, log),
             None => self.files.writer(cluster, meta, header),

@@ -54,7 +54,10 @@ pub enum FormatError {
 impl Header {
     /// The header, whole blocks, checksum included.
     pub fn encode(&self) -> Vec<u8> {
-        self.encode_as(VERSION)
+        match self.state.entry_count {
+            UNCOUNTED => self.encode_as(VERSION_UNCOUNTED),
+            _ => self.encode_as(VERSION),
+        }
     }
 
     pub(super) fn encode_as(&self, version: u16) -> Vec<u8> {
@@ -122,7 +125,7 @@ impl Header {
         }
         let mut fields = Fields(&content[MAGIC.len()..]);
         let version = fields.number_u16();
-        if !(VERSION_WITHOUT_DIGESTS..=VERSION_OF_MANIFESTS).contains(&version) {
+        if !(VERSION_WITHOUT_DIGESTS..=VERSION_UNCOUNTED).contains(&version) {
             return Err(FormatError::UnknownVersion(version));
         }
         let state_machine_version = fields.number_u16();
@@ -162,7 +165,8 @@ impl Header {
             state,
         };
         // One state, one encoding: what is not ours byte for byte is foreign.
-        if header.encode_as(version) != bytes {
+        let is_uncounted = header.state.entry_count == UNCOUNTED;
+        if header.encode_as(version) != bytes || is_uncounted != (version == VERSION_UNCOUNTED) {
             return Err(FormatError::Damaged("header is not in canonical form"));
         }
         Ok((header, version))
@@ -399,6 +403,11 @@ pub const VERSION: u16 = 2;
 pub const VERSION_WITHOUT_DIGESTS: u16 = 1;
 /// The file names tables instead of holding records.
 pub(super) const VERSION_OF_MANIFESTS: u16 = 3;
+/// As [`VERSION`], but the header's entry count is [`UNCOUNTED`].
+const VERSION_UNCOUNTED: u16 = 4;
+/// The entry count of a stream whose length was unknown when its header was written. The footer
+/// still proves that the file is complete.
+pub const UNCOUNTED: u64 = u64::MAX;
 const FLAG_RESTORE: u32 = 1;
 const MAGIC: &[u8; 8] = b"HFSNAP01";
 const CHUNK_MAGIC: &[u8; 4] = b"HFSC";

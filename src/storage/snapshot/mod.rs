@@ -22,7 +22,8 @@
 //! a restore in progress has gathered, in key order. There is no time and no
 //! node in it: equal states give equal bytes, so that replicas can compare
 //! SHA-256 to find divergence. Version 1, which is read too, had the SHA-256 of
-//! all bytes in place of the digests.
+//! all bytes in place of the digests. Version 4 differs from version 2 only in that its header does
+//! not count the entries, so that a byte stream of unknown length can be written in one pass.
 //!
 //! A large state is saved incrementally instead: its snapshot file is a `manifest`, which names
 //! the `table` files that hold the records. `export` presents one in the format above.
@@ -86,10 +87,13 @@ pub struct SnapshotInfo {
 }
 
 impl SnapshotInfo {
-    /// Number of records, staged ones included.
+    /// Number of records, staged ones included; 0 if the header does not count them.
     #[must_use]
     pub fn entries(&self) -> u64 {
-        self.state.entry_count + self.state.staged_count
+        match self.state.entry_count {
+            format::UNCOUNTED => 0,
+            count => count.saturating_add(self.state.staged_count),
+        }
     }
 }
 

@@ -153,7 +153,9 @@ impl SnapshotReader {
     /// After the last record: the counts and the SHA-256.
     fn end(&mut self) -> Result<(), SnapshotError> {
         let state = &self.info.state;
-        if (self.entry_count, self.staged_count) != (state.entry_count, state.staged_count) {
+        if ![self.entry_count, format::UNCOUNTED].contains(&state.entry_count)
+            || self.staged_count != state.staged_count
+        {
             return Err(self.damaged("record count does not match the header"));
         }
         let content = &mut self.content;

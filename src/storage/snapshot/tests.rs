@@ -312,7 +312,7 @@ fn file_cut_short_or_longer_is_found() {
 fn newer_format_is_refused_and_left_alone() {
     let directory = open(&MemoryDisk::new());
     let mut bytes = file_bytes(&directory, &write(&directory, 11, &[]));
-    bytes[8] = 4;
+    bytes[8] = 5;
     let crc = crate::codec::crc32(0, &bytes[..4092]);
     bytes[4092..4096].copy_from_slice(&crc.to_le_bytes());
     let disk = MemoryDisk::new();
@@ -323,7 +323,7 @@ fn newer_format_is_refused_and_left_alone() {
     let refused = SnapshotDirectory::open(Arc::new(disk.clone()), Path::new(FOLDER));
     assert!(matches!(
         refused.map(|_| ()),
-        Err(SnapshotError::Unsupported { version: 4, .. })
+        Err(SnapshotError::Unsupported { version: 5, .. })
     ));
     assert_eq!(names(&disk), ["snap-1.snap"]);
 }

@@ -104,7 +104,7 @@ impl SnapshotWriter {
     /// # Panics
     /// When the number of records is not the one announced.
     pub fn finish(mut self) -> Result<SnapshotInfo, SnapshotError> {
-        assert_eq!(self.entry_count, self.header.state.entry_count);
+        assert!([self.entry_count, format::UNCOUNTED].contains(&self.header.state.entry_count));
         assert_eq!(self.staged_count, self.header.state.staged_count);
         if self.buffer.len() == self.start + format::CHUNK_HEADER_BYTES {
             self.buffer.resize(self.start);

@@ -86,7 +86,7 @@ impl StateMachine for StoreMachine {
     }
 
     fn load(&mut self, from: &mut SnapshotReader<'_>) -> io::Result<()> {
-        let (info, count) = content::source(from);
+        let (info, count) = content::source(from)?;
         self.store = self.tables.load(info, count)?;
         // Its commands may have led to another state.
         self.feed.clear();

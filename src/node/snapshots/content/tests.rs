@@ -25,12 +25,25 @@ fn stream_of_any_length_reads_back() {
 }
 
 #[test]
-fn save_with_two_lengths_leaves_no_file() {
+fn long_stream_is_saved_in_one_pass() {
     let (snapshots, calls) = (owners(&MemoryDisk::new()).snapshots, Cell::new(0));
-    let growing = |to: &mut SnapshotWriter| to.write_all(&vec![0; calls.replace(2 * CHUNK_BYTES)]);
-    let error = write_snapshot(&snapshots, 1, growing).unwrap_err();
-    assert!(error.to_string().contains("different lengths"), "{error}");
-    assert_eq!(snapshots.newest_first(), []);
+    let save = |to: &mut SnapshotWriter| {
+        calls.update(|count| count + 1);
+        to.write_all(&vec![0; 3 * CHUNK_BYTES])
+    };
+    write_snapshot(&snapshots, 1, save).unwrap();
+    assert_eq!(calls.get(), 1);
+}
+
+// Older releases can read version 2.
+#[test]
+fn only_a_long_stream_needs_format_version_4() {
+    let snapshots = owners(&MemoryDisk::new()).snapshots;
+    for (index, length, version) in [(1, CHUNK_BYTES, 2), (2, CHUNK_BYTES + 1, 4)] {
+        let info = write_snapshot(&snapshots, index, |to| to.write_all(&vec![0; length])).unwrap();
+        let header = snapshots.files.bytes(&info).unwrap().read(8, 2).unwrap();
+        assert_eq!(*header, [version, 0]);
+    }
 }
 
 #[test]

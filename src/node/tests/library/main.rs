@@ -353,3 +353,13 @@ async fn diverged_node_takes_a_peers_state_after_its_restart() {
     assert_eq!(eventually(async || node.read().await.ok()).await, right);
     assert!(options.directory.join("diverged/1/snapshots").exists());
 }
+
+#[test]
+fn machine_can_be_tested_without_a_node() {
+    let (mut journal, mut copy, mut bytes) = (Journal::default(), Journal::default(), Vec::new());
+    assert_eq!(Command::new(7, b"").index(), 7);
+    assert_eq!(journal.apply(Command::new(1, b"abc")).unwrap(), 3);
+    Journal::save(&journal.view(), &mut SnapshotWriter::new(&mut bytes)).unwrap();
+    copy.load(&mut SnapshotReader::new(&bytes)).unwrap();
+    assert_eq!(copy.view(), b"abc");
+}
