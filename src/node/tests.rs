@@ -105,6 +105,6 @@ pub fn write_snapshot(
         meta,
         is_stopping: &|| false,
     };
-    snapshots.add(|| content::write(&target, save))?;
+    snapshots.add(|| content::write(&target, save), || LogIndex(0))?;
     Ok(snapshots.find(meta).unwrap())
 }

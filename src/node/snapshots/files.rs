@@ -186,12 +186,16 @@ impl Snapshots {
     }
 
     /// Runs `write`, which adds a snapshot, and then removes those that are no longer needed.
-    pub fn add<T, E>(&self, write: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+    pub fn add<T, E>(
+        &self,
+        write: impl FnOnce() -> Result<T, E>,
+        applied: impl FnOnce() -> LogIndex,
+    ) -> Result<T, E> {
         let was_writing = std::mem::replace(&mut self.state.locked().is_writing, true);
         assert!(!was_writing, "only the snapshotter writes snapshots");
         let written = write();
         if written.is_ok()
-            && let Err(error) = self.files.prune(self.kept_count())
+            && let Err(error) = self.files.prune_loaded(self.kept_count(), applied())
         {
             tracing::warn!(error = chain(&error), "failed to remove an old snapshot");
         }

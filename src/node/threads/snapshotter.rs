@@ -70,7 +70,7 @@ impl<M: StateMachine> Snapshotter<M> {
             },
         };
         let write = || self.extension.write_snapshot(&view, &target);
-        let written = activity.during(|| session.snapshots.add(write));
+        let written = activity.during(|| session.snapshots.add(write, || session.board.applied()));
         drop(view);
         (session.snapshots).set_failing(written.as_ref().is_err_and(|it| is_disk_failure(it)));
         match written {

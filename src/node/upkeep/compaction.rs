@@ -179,13 +179,17 @@ impl<'a, M: StateMachine> Compaction<'a, M> {
     /// space. Reads the newer one first, because it becomes the only copy of the purged log.
     fn delete_fallback(&mut self) {
         let files = &self.session.snapshots.files;
-        let [.., _, newest] = &files.all()[..] else {
+        let [.., older, newest] = &files.all()[..] else {
             return;
         };
-        if Instant::now() < self.next_deletion {
+        // The apply thread may still have to load the older one.
+        let applied = self.session.board.applied();
+        if Instant::now() < self.next_deletion || applied < older.meta.index {
             return;
         }
-        let removed = files.verify(newest).and_then(|()| files.prune(1));
+        let removed = files
+            .verify(newest)
+            .and_then(|()| files.prune_loaded(1, applied));
         match removed.and_then(|()| files.give_up_used()) {
             Ok(()) => tracing::info!("deleted the older snapshot to make space on the disk"),
             Err(error) => {

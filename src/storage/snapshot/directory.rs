@@ -366,8 +366,17 @@ impl SnapshotDirectory {
     /// # Errors
     /// The disk failed.
     pub fn prune(&self, keep: usize) -> Result<(), SnapshotError> {
+        self.prune_through(keep, LogIndex(u64::MAX))
+    }
+
+    pub(super) fn prune_through(
+        &self,
+        keep: usize,
+        applied: LogIndex,
+    ) -> Result<(), SnapshotError> {
         let (names, mut contents) = (self.names(), self.contents());
-        let count = contents.snapshots.len().saturating_sub(keep);
+        let loaded = (contents.snapshots).partition_point(|it| it.info.meta.index <= applied);
+        let count = loaded.min(contents.snapshots.len().saturating_sub(keep));
         let mut excess: Vec<Listed> = contents.snapshots.drain(..count).collect();
         let has_used = contents.used.is_some();
         drop(contents);

@@ -7,9 +7,14 @@ use super::merge_policy::file_bytes_max;
 use super::{SnapshotDirectory, SnapshotError, SnapshotInfo, StagedSnapshot, Usage};
 use crate::disk::{Disk, DiskResult};
 use crate::store::{self, ReadError, Saved, Store, Totals};
+use crate::types::LogIndex;
 
 /// Methods of [`SnapshotDirectory`] that are not part of the public API.
 pub trait TableCare {
+    /// As [`SnapshotDirectory::prune`], but also keeps the snapshots after `applied`. The node has
+    /// received those, and must still load them.
+    fn prune_loaded(&self, keep: usize, applied: LogIndex) -> Result<(), SnapshotError>;
+
     /// Whether this folder has switched to tables.
     fn has_enabled_tables(&self) -> bool;
 
@@ -75,6 +80,10 @@ pub trait TableCare {
 }
 
 impl TableCare for SnapshotDirectory {
+    fn prune_loaded(&self, keep: usize, applied: LogIndex) -> Result<(), SnapshotError> {
+        self.prune_through(keep, applied)
+    }
+
     fn has_enabled_tables(&self) -> bool {
         self.tables().is_enabled()
     }

@@ -94,7 +94,10 @@ impl Directory {
             is_stopping: &|| false,
         };
         self.snapshots
-            .add(|| self.owners().extension.write_snapshot(view, &target))
+            .add(
+                || self.owners().extension.write_snapshot(view, &target),
+                || view.applied_index(),
+            )
             .unwrap();
     }
 

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use super::*;
 use crate::disk::MemoryDisk;
 use crate::raft::Recovered;
-use crate::tests::{Journal, entry, owners, session};
+use crate::tests::{Journal, entry, owners, session, write_snapshot};
 
 /// A thread that takes a snapshot every 10 entries.
 struct Subject(ApplyThread<Journal>, Receiver<Published<Journal>>);
@@ -62,4 +62,19 @@ fn requested_snapshot_is_taken_although_nothing_changed() {
     assert_eq!(it.apply(1..=10), Some(10));
     assert_eq!(it.turn(ApplyCommand::SnapshotEnded), None);
     assert_eq!(it.turn(ApplyCommand::TakeSnapshot), Some(10));
+}
+
+// The apply thread is behind with the snapshots that have arrived, and an own one is finished.
+#[test]
+fn received_snapshots_stay_until_they_are_loaded() {
+    let mut it = Subject::new();
+    let snapshots = Arc::clone(&it.0.session.snapshots);
+    let write = |index| write_snapshot(&snapshots, index, |_| Ok(())).unwrap().meta;
+    for meta in [20, 30, 40].map(write) {
+        it.turn(ApplyCommand::Restore(meta));
+    }
+    assert_eq!(it.0.state.meta.index, LogIndex(40));
+    let applied = || it.0.session.board.applied();
+    snapshots.add(|| Ok::<_, ()>(()), applied).unwrap();
+    assert_eq!(snapshots.newest_first().len(), 2);
 }
