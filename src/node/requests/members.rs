@@ -10,6 +10,7 @@ use crate::error::Error;
 use crate::events::Change;
 use crate::machine::StateMachine;
 use crate::membership::changes::{LIVE_WITHIN, is_caught_up};
+use crate::monitor::status::Leadership;
 use crate::raft::Status;
 use crate::types::{
     Member, Membership, MembershipChange, Millis, NodeId, member_names, with_names,
@@ -93,22 +94,36 @@ impl<M: StateMachine> Members<'_, M> {
         self.change(MembershipChange::Demote(id), force).await
     }
 
-    /// Transfers leadership to a voter, or to the best one. Returns once this node no longer leads,
-    /// or at once if it is the target.
+    /// Transfers leadership to a voter, or to the best one. Returns once that voter leads,
+    /// or at once if it is this node.
     pub async fn transfer(self, name: Option<&str>) -> Result<(), Error> {
         let (context, membership) = (&self.0.context, self.status()?.0.membership.clone());
         let target = name.map(|it| member_named(&membership, it)).transpose()?;
-        if target == Some(context.directory.identity.id) {
+        let own = &context.directory.identity;
+        if target == Some(own.id) {
             return Ok(());
         }
         let mut leadership = context.monitor.leadership.subscribe();
         let started = self.0.leading()?.transfer(target).await;
         let target = started.map_err(|_| Error::NotRunning)??;
-        let ended = timeout(TRANSFER_TIMEOUT, leadership.wait_for(|it| !it.is_leader));
-        ended.await.map(drop).map_err(|_| {
-            let reason = format!("node {target} did not take over leadership in time");
-            Error::Unavailable(with_names(&reason, member_names(&membership)))
-        })
+        // A leader that loses its quorum steps down too, so the end of its term proves nothing.
+        let other = |it: &Leadership| {
+            let leader = it.leader.as_ref().map(|it| it.node_id.clone());
+            leader.filter(|it| *it != own.name)
+        };
+        let ended = timeout(
+            TRANSFER_TIMEOUT,
+            leadership.wait_for(|it| other(it).is_some()),
+        );
+        let reason = match ended.await.ok().and_then(|it| other(&*it.ok()?)) {
+            Some(leader) if name.is_none_or(|name| name == leader) => return Ok(()),
+            Some(leader) => format!("node {target} did not take over leadership: {leader} leads"),
+            None => format!("node {target} did not take over leadership in time"),
+        };
+        Err(Error::Unavailable(with_names(
+            &reason,
+            member_names(&membership),
+        )))
     }
 
     async fn yield_if_own(&self, id: NodeId) -> Result<(), Error> {
