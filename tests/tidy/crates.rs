@@ -18,23 +18,33 @@ const FORBIDDEN: [&str; 4] = [
 /// Each workspace member's dependencies, including optional, build and development ones.
 type Graph = BTreeMap<String, Vec<String>>;
 
-/// Cargo parses the manifests, so that a renamed or target-specific dependency counts too.
-fn workspace() -> Graph {
+/// What a cargo command prints about the workspace.
+pub fn cargo(arguments: &[&str]) -> String {
     let output = Command::new(env!("CARGO"))
-        .args(["metadata", "--format-version=1", "--no-deps", "--offline"])
+        .args(arguments)
+        .arg("--offline")
         .current_dir(files::root())
         .output()
         .expect("cargo starts");
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{errors}");
-    let metadata: Value = serde_json::from_slice(&output.stdout).unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Cargo parses the manifests, so that a renamed or target-specific dependency counts too.
+pub fn packages() -> Vec<Value> {
+    let metadata = cargo(&["metadata", "--format-version=1", "--no-deps"]);
+    let metadata: Value = serde_json::from_str(&metadata).unwrap();
+    metadata["packages"].as_array().unwrap().clone()
+}
+
+fn workspace() -> Graph {
     let name = |package: &Value| package["name"].as_str().unwrap().to_owned();
     let row = |package: &Value| {
         let dependencies = package["dependencies"].as_array().unwrap();
         (name(package), dependencies.iter().map(name).collect())
     };
-    let packages = metadata["packages"].as_array().unwrap();
-    packages.iter().map(row).collect()
+    packages().iter().map(row).collect()
 }
 
 /// The shortest chain from each engine crate to each forbidden crate that it reaches first.

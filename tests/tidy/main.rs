@@ -11,6 +11,7 @@ mod files;
 mod guide;
 mod imports;
 mod lengths;
+mod library;
 mod manual;
 mod names;
 mod node;
