@@ -4,6 +4,7 @@ pub mod hcl;
 
 pub mod duration;
 
+#[cfg(feature = "timestamp")]
 pub mod timestamp;
 
 pub mod error;

@@ -2,6 +2,7 @@
 //! and [`Verifier`] checks that the other side holds the certificate's private key.
 
 pub mod client_auth;
+#[cfg(feature = "legacy")]
 pub mod legacy;
 pub mod pem;
 
@@ -57,9 +58,11 @@ impl Policy for AnyCertificate {
 /// For clients: accepts every certificate, and none. A client may have one configured for another
 /// purpose, so a key that cannot be verified does not fail the handshake. Use a certificate only
 /// if it [`legacy::has_verifiable_key`].
+#[cfg(feature = "legacy")]
 #[derive(Debug)]
 pub struct OptionalCertificate;
 
+#[cfg(feature = "legacy")]
 impl Policy for OptionalCertificate {
     fn check(&self, _: &Presented<'_>) -> Result<(), Error> {
         Ok(())
@@ -95,7 +98,7 @@ impl Policy for Pinned {
     }
 }
 
-/// Verifies servers under a policy. With [`Pinned`] or [`OptionalCertificate`] it also verifies clients.
+/// Verifies servers under a policy. With [`Pinned`] or `OptionalCertificate` it also verifies clients.
 #[derive(Debug)]
 pub struct Verifier<P> {
     /// Decides on certificates.
@@ -215,6 +218,7 @@ impl ClientCertVerifier for Verifier<Pinned> {
     signature_methods!();
 }
 
+#[cfg(feature = "legacy")]
 impl ClientCertVerifier for Verifier<OptionalCertificate> {
     fn client_auth_mandatory(&self) -> bool {
         false

@@ -20,7 +20,7 @@ const LIBRARY: [&str; 7] = [
 
 /// The features that the library may turn on, besides a crate's defaults. Each only adds items,
 /// except for rustls' `aws_lc_rs`: rustls exports that provider under no other condition.
-const ALLOWED: [(&str, &[&str]); 11] = [
+const ALLOWED: [(&str, &[&str]); 12] = [
     ("aws-lc-rs", &["alloc", "aws-lc-sys"]),
     ("chrono", &["std"]),
     ("futures-util", &["std"]),
@@ -34,6 +34,7 @@ const ALLOWED: [(&str, &[&str]); 11] = [
         &["io-util", "macros", "net", "rt-multi-thread", "sync", "time"],
     ),
     ("tokio-util", &["rt"]),
+    ("tracing", &["std"]),
     ("xxhash-rust", &["xxh3"]),
 ];
 /// Their defaults would change the user's TLS connections.

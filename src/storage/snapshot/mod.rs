@@ -34,6 +34,7 @@
 //! Everything blocks. `archive` is the downloadable form, which OpenBao reads
 //! and writes too.
 
+#[cfg(feature = "archive")]
 pub mod archive;
 mod checkpoints;
 mod directory;
