@@ -195,7 +195,7 @@ pub mod sim {
     export! { holdfast_sim:
         Act, ClientAction, ClientOperation, ClientValue, ClockWeather, Coverage, Dice, DiskWeather,
         Failure, FaultRates, Finale, LinkWeather, Load, Mark, Moment, NodeSettings, Options,
-        Outcome, Plan, Planned, Simulation, SimulationError, Story, run,
+        Outcome, Plan, Planned, Simulation, SimulationError, Story,
         history { Life, Property, Verdict, Violation, released::checkers::History,
             released::checkers::Observer, released::checkers::Step },
         model { Bounds, Elections, Ending, Finding, Limits, Prepared, PreparedEntry, Preset,
@@ -204,6 +204,7 @@ pub mod sim {
             released::checkers::message },
         spec { released::checkers::Refinement },
     }
+    export! { holdfast_storesim: run }
 }
 
 use holdfast_cloud::kms;

@@ -12,7 +12,7 @@ use super::server::CLUSTER;
 use super::world::{Event, Step, World};
 use crate::raft::Role;
 use crate::store::View;
-use crate::types::{Command, Operation, Outcome, Precondition, Transaction};
+use crate::types::{Command, EntryPayload, Operation, Outcome, Precondition, Transaction};
 
 /// A value of a key; absent is `None`.
 pub type ClientValue = Option<u64>;
@@ -455,7 +455,7 @@ pub(super) fn number_at(view: &View, path: &str) -> Option<u64> {
 }
 
 /// A write as the layers above would propose it.
-pub(super) fn command(key: u64, expected: Option<ClientValue>, value: ClientValue) -> Command {
+pub fn command(key: u64, expected: Option<ClientValue>, value: ClientValue) -> Command {
     let key = key_name(key);
     let preconditions = expected.map(|expected| Precondition {
         key: key.clone(),
@@ -472,6 +472,10 @@ pub(super) fn command(key: u64, expected: Option<ClientValue>, value: ClientValu
         preconditions: preconditions.into_iter().collect(),
         operations: vec![operation],
     })
+}
+
+pub(super) fn payload(command: &Command) -> EntryPayload {
+    EntryPayload::Command(crate::codec::encode_command(command))
 }
 
 const BURST_PERCENT: u64 = 15;

@@ -3,6 +3,8 @@
 //!
 //! Secrets, admission and everything after it are the production code's.
 
+use holdfast_node::directory::identity::node_number;
+
 use super::agenda::Moment;
 use super::application::Application;
 use super::coverage::Mark;
@@ -10,7 +12,6 @@ use super::history::Life;
 use super::joins::{JoinEvent, Question, Reply};
 use super::tickets::{self, Admitted, admit};
 use super::world::{Event, Step, World};
-use crate::membership::challenge::Answer;
 use crate::raft::Role;
 use crate::types::{LogIndex, Membership, NodeId};
 
@@ -69,14 +70,13 @@ impl<A: Application> World<A> {
             }
             return;
         }
-        let key = &server.challenge_key;
         let name = &question.member.name;
         match &question.answer {
             None => {
-                let challenge = Reply::Challenge(server.cluster, key.answer(name));
+                let challenge = Reply::Challenge(server.cluster, A::answer(server.salt, name));
                 self.reply(at, question, challenge);
             }
-            Some(answer) if !proves(server, name, answer) => {
+            Some(answer) if !A::accepts(server.salt, name, answer) => {
                 self.hit(Mark::AnswerToAnother);
                 let reason = "invalid answer given".into();
                 self.reply(at, question, Reply::Refused(reason));
@@ -202,11 +202,7 @@ impl<A: Application> World<A> {
 }
 
 fn id_of(question: &Question) -> NodeId {
-    crate::node::node_number(&question.member.name)
-}
-
-fn proves(server: &super::server::Server<impl Application>, name: &str, answer: &Answer) -> bool {
-    server.challenge_key.accepts(name, answer.as_slice())
+    node_number(&question.member.name)
 }
 
 /// Answers lost while the network is rough, in a hundred.

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use holdfast_node::directory::identity::node_number;
+
 use super::agenda::Moment;
 use super::application::Application;
 use super::coverage::Mark;
@@ -13,8 +15,10 @@ pub(super) use super::doors::Admission;
 use super::server::{CLUSTER, Presence};
 use super::world::{Event, Step, World};
 use crate::disk::MemoryDisk;
-use crate::membership::challenge::Answer;
 use crate::types::{ClusterId, Incarnation, LogIndex, Member, Membership, NodeId};
+
+/// The answer to a challenge.
+type Answer = Vec<u8>;
 
 /// A server that asks to be let in.
 pub(super) struct Joining {
@@ -167,7 +171,7 @@ impl<A: Application> World<A> {
     pub fn claimed(&self) -> impl Iterator<Item = NodeId> + '_ {
         let claims = |server: &super::server::Server<A>| {
             let joining = server.joining.as_ref()?;
-            (joining.name != server.name).then(|| crate::node::node_number(&joining.name))
+            (joining.name != server.name).then(|| node_number(&joining.name))
         };
         self.servers.iter().filter_map(claims)
     }

@@ -6,7 +6,6 @@
 //!
 //! Compiled only with the feature `sim`; the binary carries nothing of it.
 
-use holdfast_cluster::{membership, node, peer};
 pub use holdfast_consensus::sim::{history, model, notation, spec};
 use holdfast_consensus::{codec, raft, types};
 use holdfast_disk as disk;
@@ -22,7 +21,8 @@ mod options;
 
 mod plan;
 
-mod application;
+#[doc(hidden)]
+pub mod application;
 #[doc(hidden)]
 pub mod tickets;
 
@@ -70,7 +70,7 @@ pub use options::{
     ClockWeather, DiskWeather, FaultRates, LinkWeather, Load, NodeSettings, Options,
 };
 pub use plan::{Act, Finale, Plan, Planned};
-pub use run::{Outcome, run};
+pub use run::{Outcome, run_with};
 pub use simulation::{Simulation, SimulationError};
 pub use story::Story;
 pub use world::Failure;

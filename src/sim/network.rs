@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use holdfast_node::transport::{Goodbye, Handler, Hello, PeerMessage, bare_heartbeat};
+
 use super::agenda::Moment;
 use super::application::Application;
 use super::coverage::Mark;
@@ -11,7 +13,6 @@ use super::options::LinkWeather;
 use super::server::Server;
 use super::tale;
 use super::world::{Event, Failure, Step, World};
-use crate::peer::{Goodbye, Handler, Hello, PeerMessage, bare_heartbeat};
 use crate::raft::message::Message;
 use crate::types::{Entry, NodeId, Term};
 

@@ -1,6 +1,9 @@
 //! The life of processes: starting, the turns of their threads, ending.
 
+use holdfast_node::directory::error::NodeError;
+use holdfast_node::directory::identity::IdentityError;
 use holdfast_node::stepped::{SteppedNode, Trace};
+use holdfast_node::transport::PeerMessage;
 
 use super::application::Application;
 use super::coverage::{Mark, PathMark};
@@ -10,9 +13,6 @@ use super::operator::Wishes;
 use super::server::{Ambush, DEAD_SECONDS, Presence, Server};
 use super::tale;
 use super::world::{Event, Failure, Step, World};
-use crate::membership::challenge::ChallengeKey;
-use crate::node::{IdentityError, NodeError};
-use crate::peer::PeerMessage;
 use crate::raft::{Effect, Input, Recovered, Role, Status};
 use crate::types::{Membership, MembershipChange, Millis, NodeId, Term};
 use crate::wal::WalError;
@@ -110,7 +110,7 @@ impl<A: Application> World<A> {
                 (server.wants_snapshot, server.is_healing) = (false, false);
                 server.wake_at = None;
                 server.is_marked = false;
-                server.challenge_key = challenge_key(salt);
+                server.salt = salt;
                 server.met.clear();
                 server.shunned.clear();
                 self.story.tell(self.now, || {
@@ -676,12 +676,6 @@ impl<A: Application> World<A> {
 
 fn is_empty(recovered: &Recovered) -> bool {
     recovered.entries.is_empty() && recovered.snapshot.is_none()
-}
-
-fn challenge_key(salt: u64) -> ChallengeKey {
-    let mut key = [0; 32];
-    key[..8].copy_from_slice(&salt.to_le_bytes());
-    ChallengeKey::new(key)
 }
 
 /// What becomes of writes that were not synced.

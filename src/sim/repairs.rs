@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use holdfast_node::directory::error::{NodeError, is_corruption};
 use holdfast_node::stepped::{SteppedRepair, Trace};
+use holdfast_node::transport::PeerMessage;
 
 use super::application::Application;
 use super::coverage::Mark;
@@ -12,7 +13,6 @@ use super::processes::Ending;
 use super::server::Presence;
 use super::world::{Event, Failure, Step, World};
 use crate::disk::{BLOCK_BYTES, Disk, MemoryDisk};
-use crate::peer::PeerMessage;
 use crate::types::RepairMessage;
 use crate::wal::format::{BLOCK, BatchHeader, SegmentHeader};
 

@@ -1,18 +1,18 @@
 //! Archives restored while everything else goes on: proposed step by step, as
 //! `cluster/node/writes/restore.rs` does it, and to be seen whole or not at all.
 
+use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use super::agenda::Moment;
 use super::application::{Application, Node};
-use super::clients::{ClientValue, Clients, key_name, number_at, value_bytes};
+use super::clients::{ClientValue, Clients, key_name, number_at, payload, value_bytes};
 use super::coverage::Mark;
 use super::dice::Dice;
 use super::server::CLUSTER;
 use super::tickets::{Answer, OrderedTicket, Ticket, ticket};
 use super::world::{Event, Failure, Step, World};
-use crate::node::stepped::{ConductedRestore, payload};
 use crate::store::{Layers, View};
 use crate::types::{Command, LogIndex, Outcome, RestoreStep};
 
@@ -47,7 +47,7 @@ struct Newest {
 /// One restore.
 struct Restore {
     number: usize,
-    _conducted: ConductedRestore,
+    _conducted: Box<dyn Any>,
     /// Microseconds between two steps.
     pace: u64,
     /// To be proposed, in order.

@@ -3,7 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::agenda::Moment;
-use super::application::{Application, Store};
+use super::application::Application;
 use super::clients::ClientOperation;
 use super::coverage::Coverage;
 use super::plan::Plan;
@@ -32,11 +32,7 @@ pub struct Outcome {
 /// Runs a plan. A panic of the code under test is a failure like any other;
 /// its message goes to standard error as well, unless a hook keeps it.
 #[must_use]
-pub fn run(plan: &Plan, is_told: bool) -> Outcome {
-    run_with(Store, plan, is_told)
-}
-
-pub(super) fn run_with(application: impl Application, plan: &Plan, is_told: bool) -> Outcome {
+pub fn run_with(application: impl Application, plan: &Plan, is_told: bool) -> Outcome {
     let mut world = World::new(application, plan.clone(), Story::new(is_told));
     let ended = catch_unwind(AssertUnwindSafe(|| live(&mut world)));
     let failure = match ended {

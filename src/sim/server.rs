@@ -4,11 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use holdfast_node::directory::identity::node_number;
 use holdfast_node::settings::Settings;
 use holdfast_node::stepped::{Port, Setup, SteppedRepair};
+use holdfast_node::transport::hello::{Roll, judge};
+use holdfast_node::transport::{DurableEnd, Goodbye, Hello, MembershipProof, Run};
 
 use super::agenda::Moment;
-use super::application::{Application, Node};
+use super::application::{Application, Conductor, Node};
 use super::clients::Ask;
 use super::clock::Clock;
 use super::history::Life;
@@ -17,11 +20,6 @@ use super::options::NodeSettings;
 use super::requests::Held;
 use super::world::Event;
 use crate::disk::{AppendMode, MemoryDisk};
-use crate::membership::challenge::ChallengeKey;
-use crate::node::node_number;
-use crate::node::stepped::Conductor;
-use crate::peer::hello::{Roll, judge};
-use crate::peer::{DurableEnd, Goodbye, Hello, MembershipProof, Run};
 use crate::raft::{Config, Input, ReadMode};
 use crate::types::{
     ClusterId, Incarnation, LogIndex, Member, Membership, Millis, NodeId, SnapshotMeta,
@@ -123,8 +121,8 @@ pub(super) struct Server<A: Application> {
     pub is_granted: bool,
     /// Joiners that this leader is letting in.
     pub admissions: Vec<Admission>,
-    /// Of its process: proves joiners.
-    pub challenge_key: ChallengeKey,
+    /// Its process derives the challenges for joiners from this.
+    pub salt: u64,
     /// It gets a twentieth of a processor until then.
     pub starves_until: Moment,
     /// That goes on.
@@ -191,7 +189,7 @@ impl<A: Application> Server<A> {
             is_prepared: false,
             is_granted: false,
             admissions: Vec::new(),
-            challenge_key: ChallengeKey::new([0; 32]),
+            salt: 0,
             starves_until: Moment(0),
             is_starving: false,
             is_removed: false,
@@ -397,6 +395,6 @@ fn config(life: Life, settings: &NodeSettings, seed: u64) -> Config {
 }
 
 /// Seconds of silence after which policy removes a server.
-pub(super) const DEAD_SECONDS: i64 = 8;
+pub const DEAD_SECONDS: i64 = 8;
 /// The longest election timeout.
 pub(super) const ELECTION_MAX: Millis = Millis(1000);

@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use holdfast_node::transport::{Handler, SnapshotOffer, SnapshotSink, SnapshotSource};
+
 use super::application::Application;
 use super::coverage::Mark;
 use super::world::{Event, Step, World};
-use crate::peer::{Handler, SnapshotOffer, SnapshotSink, SnapshotSource};
 use crate::types::{LogIndex, NodeId};
 
 /// All streams under way.

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::application::Application;
+use super::clients::payload;
 use super::coverage::PathMark;
 use super::dice::Dice;
 use super::processes::Ending;
 use super::world::{Event, Step, World};
 use crate::disk::{BLOCK_BYTES, Disk, MemoryDisk};
-use crate::node::stepped::payload;
 use crate::snapshot::TableCare;
 use crate::store::{Layered, Layers, View};
 use crate::types::{Command, Operation, Transaction};

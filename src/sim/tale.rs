@@ -2,17 +2,18 @@
 
 use std::fmt::Write;
 
+use holdfast_node::transport::PeerMessage;
+
 use super::application::Application;
 use super::world::World;
 use crate::codec::crc32;
-use crate::peer::PeerMessage;
 use crate::raft::message::{AppendResult, Message};
 use crate::raft::{Effect, Input, Role, Status};
 use crate::store::{Layers, Totals, View};
 use crate::types::{LogWrite, RepairMessage};
 
 /// A digest of everything a store holds.
-pub(super) fn digest(view: &View) -> u64 {
+pub fn digest(view: &View) -> u64 {
     let mut sum = 0_u128;
     for part in view.parts() {
         // While a table is damaged, the store's own account must do.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use holdfast_node::transport::{Goodbye, Handler, Refuser};
+
 use super::agenda::{Agenda, Moment};
 use super::application::Application;
 use super::clients::{Clients, GaveUp};
@@ -18,7 +20,6 @@ use super::spec::Refinement;
 use super::story::Story;
 use super::streams::Streams;
 use super::troubles::Trouble;
-use crate::peer::{Goodbye, Handler, Refuser};
 use crate::types::NodeId;
 
 /// Something that will happen.

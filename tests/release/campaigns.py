@@ -90,14 +90,16 @@ CAMPAIGNS = (
         uses=(PACKAGING, "tests/compat/run.sh", *clients("deployment/containers/")),
     ),
     Campaign(
-        "compat", uses=("tests/compat/", "src/sim/", *clients()), omits=("tests/compat/record",)
+        "compat",
+        uses=("tests/compat/", "src/sim/", "src/storesim/", *clients()),
+        omits=("tests/compat/record",),
     ),
     Campaign("floods", uses=clients()),
     on_processes("self-init", omits=OPERATOR),
-    Campaign("sim", ("holdfast-sim",), HARNESS, BENCHMARKS + MODEL + MUTANTS + PROCESSES),
+    Campaign("sim", ("holdfast-storesim",), HARNESS, BENCHMARKS + MODEL + MUTANTS + PROCESSES),
     Campaign(
         "mutants",
-        ("holdfast-sim",),
+        ("holdfast-storesim",),
         (*HARNESS, "jepsen/mutants/", "jepsen/tests/sim.rs"),
         BENCHMARKS + PROCESSES,
         runs_crate_tests=True,
@@ -177,7 +179,7 @@ class Tree:
         edges = "--edges=normal,build" + ",dev" * has_tests
         tree = ("cargo", "tree", "--locked", edges, "--prefix=none")
         # The harness links the simulator, but only its own commands run it.
-        pruned = ("--prune=holdfast-sim",) * (crate == "jepsen")
+        pruned = ("--prune=holdfast-sim", "--prune=holdfast-storesim") * (crate == "jepsen")
         text = self.output(*tree, "--quiet", "--format={p} {f}", f"--package={crate}", *pruned)
         lines = text.replace(str(self.root), ".").replace(" (*)", "").splitlines()
         return "\n".join(sorted(set(lines)))

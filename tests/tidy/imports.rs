@@ -133,14 +133,9 @@ const TABLE: &[(&str, &[&str])] = &[
             "codec",
             "raft",
             "store",
-            "membership",
             "disk",
             "wal",
             "snapshot",
-            "node",
-            // The rule of greetings, and what streams snapshots, on a network
-            // of the simulator's own.
-            "peer",
         ],
     ),
 ];

@@ -3,10 +3,12 @@
 //! Cargo builds a crate once, with all features that anything in the project asks for. A feature
 //! that the library turns on is therefore also on for the user's own code.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use crate::assert_none;
-use crate::crates::packages;
+use crate::crates::{cargo, packages};
 
 const LIBRARY: [&str; 7] = [
     "holdfast-consensus",
@@ -31,7 +33,14 @@ const ALLOWED: [(&str, &[&str]); 12] = [
     ("serde", &["derive", "rc"]),
     (
         "tokio",
-        &["io-util", "macros", "net", "rt-multi-thread", "sync", "time"],
+        &[
+            "io-util",
+            "macros",
+            "net",
+            "rt-multi-thread",
+            "sync",
+            "time",
+        ],
     ),
     ("tokio-util", &["rt"]),
     ("tracing", &["std"]),
@@ -81,6 +90,19 @@ fn library_turns_on_only_features_that_leave_other_code_alone() {
         found.extend(others.map(|feature| format!("{}: {name}/{feature}", it.user)));
     }
     assert_none("features that may change a user's own code", &found);
+}
+
+#[test]
+fn library_needs_none_of_the_server_and_few_other_crates() {
+    for (name, count_max) in [("holdfast-node", 80), ("holdfast-sim", 100)] {
+        let edges = "--edges=normal,build";
+        let tree = cargo(&["tree", edges, "--prefix=none", "--package", name]);
+        let crates = BTreeSet::from_iter(tree.lines().map(|it| it.trim_end_matches(" (*)")));
+        assert!(crates.len() <= count_max, "{name} needs {crates:#?}");
+        let names = crates.iter().filter_map(|it| it.split(' ').next());
+        let server = names.filter(|it| it.starts_with("holdfast") && !LIBRARY.contains(it));
+        assert_none(name, &Vec::from_iter(server.map(str::to_owned)));
+    }
 }
 
 /// Each crate asks for it by itself, so that it also holds when that crate is tested alone.

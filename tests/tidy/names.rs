@@ -6,8 +6,9 @@ use crate::source::{code_of, is_test_file, product_code_of, words};
 
 /// Folders and files whose code decides and performs nothing: no clock, no
 /// thread, no randomness, no I/O, no order that differs between runs.
-const PURE: [&str; 7] = [
+const PURE: [&str; 8] = [
     "src/sim/",
+    "src/storesim/",
     "src/consensus/",
     "src/formats/",
     "src/storage/store/",

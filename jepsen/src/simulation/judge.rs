@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use holdfast_sim::{ClientAction, ClientOperation, ClientValue, Failure, Outcome, Plan, run};
+use holdfast_sim::{ClientAction, ClientOperation, ClientValue, Failure, Outcome, Plan};
+use holdfast_storesim::run;
 
 use crate::linearizability::{Action, Budget, History, Model, Operation, Value, Verdict, check};
 
