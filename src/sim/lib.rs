@@ -59,6 +59,9 @@ mod story;
 
 mod tale;
 
+#[doc(hidden)]
+pub mod linearizability;
+
 mod run;
 mod simulation;
 

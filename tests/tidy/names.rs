@@ -17,8 +17,13 @@ const PURE: [&str; 8] = [
     "src/node/membership/forecast",
 ];
 
-/// Opens the files that operators supply. Deterministic code does not call it.
-const TEXT_READER: &str = "src/formats/text.rs";
+/// The exceptions in those folders.
+const IMPURE_FILES: [&str; 2] = [
+    // Opens the files that operators supply. Deterministic code does not call it.
+    "src/formats/text.rs",
+    // Its cache is a hash set, over which it never iterates.
+    "src/sim/linearizability/wgl.rs",
+];
 
 const IMPURE_WORDS: [&str; 9] = [
     "tokio",
@@ -35,8 +40,8 @@ const IMPURE_WORDS: [&str; 9] = [
 const IMPURE_MODULES: [&str; 5] = ["fs", "net", "time", "thread", "env"];
 
 fn impure(file: &TextFile) -> Vec<String> {
-    let is_pure = PURE.iter().any(|pure| file.path.starts_with(pure)) && file.path != TEXT_READER;
-    if !is_pure || is_test_file(&file.path) {
+    let is_pure = PURE.iter().any(|pure| file.path.starts_with(pure));
+    if !is_pure || IMPURE_FILES.contains(&file.path.as_str()) || is_test_file(&file.path) {
         return Vec::new();
     }
     let code = product_code_of(&file.text);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::model::{Action, Model};
+use super::model::{Action, Model, Value};
 
 /// One operation of one client.
 #[derive(Clone, PartialEq, Eq)]
@@ -76,6 +76,33 @@ impl History {
             .collect();
         partitions.sort_by_key(|(_, operations)| operations.len());
         partitions
+    }
+}
+
+impl holdfast_sim::linearizability::Operation for Operation {
+    type State = Value;
+
+    fn call(&self) -> u64 {
+        self.call
+    }
+
+    fn returned(&self) -> Option<u64> {
+        self.returned
+    }
+
+    fn opened(&self) -> Self {
+        Self {
+            returned: None,
+            ..self.clone()
+        }
+    }
+
+    fn step(&self, state: &Value) -> Option<Value> {
+        self.action.step(state)
+    }
+
+    fn is_observation(&self) -> bool {
+        self.action.is_observation()
     }
 }
 

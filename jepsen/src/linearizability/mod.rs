@@ -11,22 +11,25 @@
 //!   sub-history, or `Unknown` with what ran out. No key may use up what the
 //!   others need, so an `Unknown` of one does not hide an `Illegal` of another.
 //!
-//! Sources: Wing and Gong 1993; Lowe, "Testing for linearizability", 2017.
+//! The search and its shrinker are in `holdfast_sim::linearizability`.
 
 mod configurations;
 mod history;
 mod model;
 pub mod read;
-mod shrink;
-mod wgl;
 mod witness;
 
 use std::time::{Duration, Instant};
+
+use holdfast_sim::linearizability::{Limits, Outcome, search, smallest_failing};
 
 pub use configurations::check_by_configurations;
 pub use history::{History, Operation};
 pub use model::{Action, Model, Value};
 pub use witness::{WitnessFault, check_witness};
+
+/// The longest time for shrinking a witness, within the budget.
+const SHRINKING_MAX: Duration = Duration::from_secs(2);
 
 /// How far a search may go.
 #[derive(Clone, Copy, Debug)]
@@ -91,25 +94,28 @@ pub fn check(model: Model, history: &History, budget: Budget) -> Report {
     let mut keys_left = u32::try_from(partitions.len()).unwrap_or(u32::MAX);
     for (key, operations) in partitions {
         let now = Instant::now();
-        let limits = wgl::Limits {
-            deadline: now + deadline.saturating_duration_since(now) / keys_left,
+        let end = now + deadline.saturating_duration_since(now) / keys_left;
+        let limits = Limits {
+            is_late: &|| end <= Instant::now(),
             steps: budget.steps.saturating_sub(steps) / u64::from(keys_left),
             cache_bytes: budget.cache_bytes,
         };
         keys_left = (keys_left - 1).max(1);
-        let search = wgl::search(model, &operations, limits);
+        let search = search(&model.initial(), &operations, limits);
         steps += search.steps;
         match search.outcome {
-            wgl::Outcome::Linearizable => {}
-            wgl::Outcome::Illegal => {
-                let witness = shrink::smallest_failing(model, operations, deadline);
+            Outcome::Linearizable => {}
+            Outcome::Illegal => {
+                let end = deadline.min(Instant::now() + SHRINKING_MAX);
+                let is_late = || end <= Instant::now();
+                let witness = smallest_failing(&model.initial(), operations, &is_late);
                 return Report {
                     verdict: Verdict::Illegal { key, witness },
                     operations: history.len(),
                     steps,
                 };
             }
-            wgl::Outcome::Exhausted { ran_out, placed } => {
+            Outcome::Exhausted { ran_out, placed } => {
                 unknown.get_or_insert(format!(
                     "key {key:?}: {ran_out} ran out after {} steps, at most {placed} of {} operations placed",
                     search.steps,

@@ -52,30 +52,35 @@ impl Model {
     /// The state after `action`, or `None` if it cannot have happened here.
     #[must_use]
     pub fn step(self, state: &Value, action: &Action) -> Option<Value> {
-        match action {
-            Action::Read(None) => Some(state.clone()),
-            Action::Read(Some(answer)) => (answer == state).then(|| state.clone()),
-            Action::Write(value) => Some(value.clone()),
-            Action::Append(suffix) => {
+        action.step(state)
+    }
+}
+
+impl Action {
+    /// The models differ only in their initial state.
+    pub(super) fn step(&self, state: &Value) -> Option<Value> {
+        match self {
+            Self::Read(None) => Some(state.clone()),
+            Self::Read(Some(answer)) => (answer == state).then(|| state.clone()),
+            Self::Write(value) => Some(value.clone()),
+            Self::Append(suffix) => {
                 let mut text = String::from(state.as_deref().unwrap_or(""));
                 text.push_str(suffix);
                 Some(Some(text.into()))
             }
-            Action::Cas {
+            Self::Cas {
                 from,
                 to,
                 succeeded: true,
             } => (from == state).then(|| to.clone()),
-            Action::Cas {
+            Self::Cas {
                 from,
                 succeeded: false,
                 ..
             } => (from != state).then(|| state.clone()),
         }
     }
-}
 
-impl Action {
     /// Whether it leaves every state as it is: dropping it from a history can
     /// only make the history easier to explain.
     #[must_use]

@@ -3,18 +3,18 @@
 //! lifted, with a cache of (set of placed operations, state) already tried.
 
 use std::collections::HashSet;
-use std::time::Instant;
 
-use super::history::Operation;
-use super::model::{Model, Value};
+use super::Operation;
 
-pub(super) struct Limits {
-    pub deadline: Instant,
+#[derive(Clone, Copy)]
+pub struct Limits<'a> {
+    /// The search stops when this returns true. It is called every few thousand steps.
+    pub is_late: &'a dyn Fn() -> bool,
     pub steps: u64,
     pub cache_bytes: usize,
 }
 
-pub(super) enum Outcome {
+pub enum Outcome {
     Linearizable,
     Illegal,
     /// Undecided: `ran_out` of what, and the most that was ever placed.
@@ -24,7 +24,7 @@ pub(super) enum Outcome {
     },
 }
 
-pub(super) struct Search {
+pub struct Search {
     pub outcome: Outcome,
     pub steps: u64,
 }
@@ -51,11 +51,11 @@ struct Events {
 }
 
 impl Events {
-    fn new(operations: &[Operation]) -> Self {
+    fn new(operations: &[impl Operation]) -> Self {
         let mut order: Vec<(u64, bool, usize)> = Vec::with_capacity(operations.len() * 2);
         for (position, operation) in operations.iter().enumerate() {
-            order.push((operation.call, false, position));
-            if let Some(returned) = operation.returned {
+            order.push((operation.call(), false, position));
+            if let Some(returned) = operation.returned() {
                 order.push((returned, true, position));
             }
         }
@@ -118,7 +118,7 @@ impl Events {
     }
 }
 
-impl Limits {
+impl Limits<'_> {
     /// What has run out, if anything has.
     fn reached(&self, steps: u64, cached_bytes: usize) -> Option<&'static str> {
         if self.steps < steps {
@@ -127,19 +127,19 @@ impl Limits {
         if self.cache_bytes < cached_bytes {
             return Some("memory");
         }
-        let late = steps.is_multiple_of(CLOCK_PERIOD) && self.deadline <= Instant::now();
+        let late = steps.is_multiple_of(CLOCK_PERIOD) && (self.is_late)();
         late.then_some("time")
     }
 }
 
 /// Searches for an order of `operations` (of one key).
-pub(super) fn search(model: Model, operations: &[Operation], limits: Limits) -> Search {
+pub fn search<O: Operation>(initial: &O::State, operations: &[O], limits: Limits) -> Search {
     let mut events = Events::new(operations);
-    let mut open_returns = operations.iter().filter(|o| o.returned.is_some()).count();
+    let mut open_returns = operations.iter().filter(|o| o.returned().is_some()).count();
     let mut placed = vec![0_u64; operations.len().div_ceil(64)];
-    let mut tried: HashSet<(Box<[u64]>, Value)> = HashSet::new();
-    let mut path: Vec<(usize, Value)> = Vec::new();
-    let mut state = model.initial();
+    let mut tried: HashSet<(Box<[u64]>, O::State)> = HashSet::new();
+    let mut path: Vec<(usize, O::State)> = Vec::new();
+    let mut state = initial.clone();
     let mut at = events.head;
     let mut steps = 0;
     let mut placed_most = 0;
@@ -158,12 +158,12 @@ pub(super) fn search(model: Model, operations: &[Operation], limits: Limits) -> 
         let is_call = at != NONE && !events.arena[at].is_return;
         if is_call {
             let operation = events.arena[at].operation;
-            let next_state = model.step(&state, &operations[operation].action);
+            let next_state = operations[operation].step(&state);
             if let Some(next_state) = next_state {
                 placed[operation / 64] |= 1 << (operation % 64);
                 if tried.insert((placed.clone().into_boxed_slice(), next_state.clone())) {
                     events.lift(at);
-                    open_returns -= usize::from(operations[operation].returned.is_some());
+                    open_returns -= usize::from(operations[operation].returned().is_some());
                     path.push((at, std::mem::replace(&mut state, next_state)));
                     placed_most = placed_most.max(path.len());
                     at = events.head;
@@ -181,7 +181,7 @@ pub(super) fn search(model: Model, operations: &[Operation], limits: Limits) -> 
         };
         let operation = events.arena[call].operation;
         placed[operation / 64] &= !(1 << (operation % 64));
-        open_returns += usize::from(operations[operation].returned.is_some());
+        open_returns += usize::from(operations[operation].returned().is_some());
         events.unlift(call);
         state = previous_state;
         at = events.arena[call].next;
