@@ -12,6 +12,7 @@ use holdfast_node::stepped::{Setup, SteppedNode};
 
 use super::clients::ClientValue;
 use super::options::NodeSettings;
+use super::world::Failure;
 use crate::store::View;
 use crate::types::{EntryPayload, Outcome};
 
@@ -38,6 +39,11 @@ pub trait Application {
 
     /// Returns a hash of the node's state, or why that state is invalid.
     fn inspect(&self, node: &Node<Self>) -> Result<u64, String>;
+
+    /// Checks what a member has applied since the last call or since its start.
+    fn compare_outputs(&mut self, _name: &str, _: &Node<Self>) -> Result<(), Failure> {
+        Ok(())
+    }
 
     fn outcome(_: Output<Self::Machine>) -> Outcome {
         Outcome::Applied

@@ -130,6 +130,7 @@ impl<A: Application> World<A> {
                     self.hit(Mark::RestartedWithSnapshot);
                 }
                 self.check(seat, |history| history.started(life, &recovered, &status))?;
+                self.compare_outputs(seat)?;
                 let run = self.servers[seat].run;
                 let idle = self.now.plus(IDLE_BEFORE_MARK);
                 self.agenda.add(
@@ -378,12 +379,13 @@ impl<A: Application> World<A> {
     }
 
     pub fn apply(&mut self, seat: usize) -> Step {
+        let executed = self.servers[seat].node.as_mut().map(|it| it.apply_turn());
+        self.compare_outputs(seat)?;
         let server = &mut self.servers[seat];
         let life = server.life();
-        let Some(node) = &mut server.node else {
+        let (Some(node), Some(executed)) = (&mut server.node, executed) else {
             return Ok(());
         };
-        let executed = node.apply_turn();
         let snapshots = node.begin_snapshot();
         let run = server.run;
         if let Ok(Some((first, is_restored))) = executed {
@@ -409,6 +411,14 @@ impl<A: Application> World<A> {
             self.spring(seat, Ambush::Snapshot, at);
         }
         self.settle(seat)
+    }
+
+    fn compare_outputs(&mut self, seat: usize) -> Step {
+        let server = &self.servers[seat];
+        match server.node.as_ref().filter(|_| server.is_judged()) {
+            Some(node) => self.application.compare_outputs(&server.name, node),
+            None => Ok(()),
+        }
     }
 
     /// What its disk was busy with takes no longer than usual now.

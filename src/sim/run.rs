@@ -66,7 +66,7 @@ fn live(world: &mut World<impl Application>) -> Step {
 }
 
 /// The panic's message, without the numbers, names the kind.
-fn failure_of(panic: &(dyn std::any::Any + Send)) -> Failure {
+pub(super) fn failure_of(panic: &(dyn std::any::Any + Send)) -> Failure {
     let text = panic
         .downcast_ref::<String>()
         .map(String::as_str)

@@ -1,29 +1,26 @@
 //! The simulator for an application's own state machine.
 
-use std::fmt;
-use std::hash::{DefaultHasher, Hasher};
+mod recorded;
+mod replay;
+mod trial;
+
+use std::fmt::{self, Debug};
 use std::sync::Arc;
 
-use holdfast_node::extension::Extension;
-use holdfast_node::lifecycle::opening::Owners;
-use holdfast_node::plain::Plain;
-use holdfast_node::snapshots::Snapshots;
-use holdfast_node::stepped::Setup;
-use holdfast_node::{SnapshotWriter, StateMachine};
+use holdfast_node::StateMachine;
 
-use super::application::{Application, Node, Opened};
-use super::run::run_with;
-use super::{ClientValue, Failure, NodeSettings, Plan};
-use crate::types::EntryPayload;
+use self::recorded::{Outputs, Subject};
+use self::trial::Trial;
+use super::Failure;
 
 /// Runs a state machine on simulated clusters, under crashes, membership changes, and faults of
 /// the network, the disks and the clocks. A seed determines the whole run.
 ///
-/// It checks Raft's safety and liveness, that reads are fresh, and that replicas have equal states
-/// at equal indexes. It compares [`StateMachine::digest`], or else the output of `save`, so
-/// implement `digest` if equal states can save different bytes.
+/// It checks Raft's safety and liveness, that reads are fresh, and that replicas have equal outputs
+/// and equal states at equal indexes. To compare states it uses [`StateMachine::digest`], or else
+/// what `save` writes, so implement `digest` if equal states can save different bytes.
 pub struct Simulation<M: StateMachine> {
-    extension: Arc<dyn Extension<M>>,
+    subject: Subject<M>,
     command: Box<dyn Fn(u64) -> Vec<u8> + Send + Sync>,
     invariants: Vec<Invariant<M::View>>,
 }
@@ -32,12 +29,33 @@ type Invariant<V> = Box<dyn Fn(&V) -> Result<(), String> + Send + Sync>;
 
 impl<M: StateMachine> Simulation<M> {
     /// `new` makes an empty state machine, and `command` makes a command from a random number.
+    pub fn with_outputs(
+        new: impl Fn() -> M + Send + Sync + 'static,
+        command: impl Fn(u64) -> Vec<u8> + Send + Sync + 'static,
+    ) -> Self
+    where
+        M::Output: Clone + PartialEq + Debug,
+    {
+        #[expect(deprecated, reason = "the next line adds what it lacks")]
+        let mut simulation = Self::new(new, command);
+        simulation.subject.outputs = Some(Outputs::new());
+        simulation
+    }
+
+    /// Like [`Simulation::with_outputs`], for a machine whose outputs cannot be compared.
+    #[deprecated(
+        since = "0.4.0",
+        note = "this compares only states, so it misses a clock in an output; use `with_outputs`"
+    )]
     pub fn new(
         new: impl Fn() -> M + Send + Sync + 'static,
         command: impl Fn(u64) -> Vec<u8> + Send + Sync + 'static,
     ) -> Self {
         Self {
-            extension: Arc::new(Plain(new)),
+            subject: Subject {
+                new: Arc::new(new),
+                outputs: None,
+            },
             command: Box::new(command),
             invariants: Vec::new(),
         }
@@ -54,65 +72,49 @@ impl<M: StateMachine> Simulation<M> {
     }
 
     /// Runs one cluster for each seed, and stops at the first violation or panic.
+    ///
+    /// After a failure, it replays the committed commands on new machines outside the cluster. If
+    /// those disagree, the error says whether `apply`, or `save` and `load`, are at fault, and
+    /// lists the few commands that show it. The replay pauses, so that a clock moves on, and can
+    /// take some seconds.
     pub fn run(&self, seeds: impl IntoIterator<Item = u64>) -> Result<(), SimulationError> {
         seeds.into_iter().try_for_each(|seed| {
-            let failure = run_with(self, &Plan::draw(seed), false).failure;
-            failure.map_or(Ok(()), |failure| Err(SimulationError { seed, failure }))
+            let mut trial = Trial::new(self, seed);
+            let Some(failure) = trial.run(false).failure else {
+                return Ok(());
+            };
+            Err(SimulationError {
+                seed,
+                diagnosis: trial.diagnose(&failure),
+                failure,
+            })
         })
     }
 
     /// Runs one seed, and returns a line for each event. A write shows its random number.
     pub fn trace(&self, seed: u64) -> String {
-        run_with(self, &Plan::draw(seed), true).story
+        Trial::new(self, seed).run(true).story
     }
 }
 
-impl<M: StateMachine> Application for &Simulation<M> {
-    type Machine = M;
-
-    fn owners(&self, setup: &Setup, _: &NodeSettings) -> Opened<M> {
-        let directory = setup.open()?;
-        let owners = Owners {
-            settings: setup.settings.clone(),
-            snapshots: Snapshots::open(&directory, None)?,
-            directory,
-            monitor: Arc::default(),
-            extension: Arc::clone(&self.extension),
-        };
-        Ok((owners, None))
-    }
-
-    fn command(&self, _: u64, _: Option<ClientValue>, random: ClientValue) -> EntryPayload {
-        EntryPayload::Command((self.command)(random.expect("a write has a value")).into())
-    }
-
-    fn inspect(&self, node: &Node<Self>) -> Result<u64, String> {
-        let (view, mut hasher) = (node.view(), DefaultHasher::new());
-        self.invariants.iter().try_for_each(|check| check(&view))?;
-        match node.parts.apply.state.machine.digest() {
-            Some(digest) => hasher.write_u128(digest),
-            None => {
-                let mut bytes = Vec::new();
-                let saved = M::save(&view, &mut SnapshotWriter::new(&mut bytes));
-                saved.map_err(|it| format!("failed to save a view: {it}"))?;
-                hasher.write(&bytes);
-            }
-        }
-        Ok(hasher.finish())
-    }
-}
-
-/// The first seed that failed, and the violation.
+/// The first seed that failed, and the violation. Its text also says what a replay has found.
 #[derive(Clone, thiserror::Error)]
-#[error("seed {seed}: {}\nprint `simulation.trace({seed})` to see the events", .failure.details)]
+#[error(
+    "seed {seed}: {}\n{diagnosis}print `simulation.trace({seed})` to see the events",
+    .failure.details
+)]
 #[non_exhaustive]
 pub struct SimulationError {
+    /// Run it again to get the same failure, unless the machine is nondeterministic.
     pub seed: u64,
+    /// What the simulator saw in the cluster.
     pub failure: Failure,
+    /// Whole lines, or nothing.
+    diagnosis: String,
 }
 
 /// The same as `Display`, so that `unwrap` in a test prints the advice.
-impl fmt::Debug for SimulationError {
+impl Debug for SimulationError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }

@@ -18,11 +18,13 @@ const PURE: [&str; 8] = [
 ];
 
 /// The exceptions in those folders.
-const IMPURE_FILES: [&str; 2] = [
+const IMPURE_FILES: [&str; 3] = [
     // Opens the files that operators supply. Deterministic code does not call it.
     "src/formats/text.rs",
     // Its cache is a hash set, over which it never iterates.
     "src/sim/linearizability/wgl.rs",
+    // Runs after a failure, and pauses so that a clock in a user's machine moves on.
+    "src/sim/simulation/replay.rs",
 ];
 
 const IMPURE_WORDS: [&str; 9] = [

@@ -1,8 +1,10 @@
 //! A state machine with and without bugs.
 
+use std::collections::{BTreeMap, HashMap};
 use std::io::{self, Read, Write};
-use std::sync::atomic::AtomicU8;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::UNIX_EPOCH;
 
 use holdfast_node::{Command, SnapshotReader, SnapshotWriter};
 
@@ -12,62 +14,114 @@ use crate::Mark;
 #[derive(Clone, Copy, PartialEq)]
 enum Bug {
     None,
+    MillisecondsInOutput,
+    SecondsInOutput,
     NondeterministicApply,
+    /// Only one output of all machines is wrong.
+    Glitch,
+    /// The snapshot lacks the count of commands, which only outputs show.
+    LossySave,
     LossyLoad,
+    PanickingLoad,
+    UnorderedSave,
 }
 
-/// Adds a command's second byte to the counter that its first byte selects.
+/// The command `add KEY AMOUNT` returns the key's new value and the count of commands so far.
 struct Counters {
-    values: [u8; 16],
+    state: Totals,
     bug: Bug,
     has_digest: bool,
-    /// Stands for a clock.
-    ticks: Arc<AtomicU8>,
+    /// Counts the calls of `apply` on all machines.
+    calls: Arc<AtomicU64>,
+}
+
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
+struct Totals {
+    values: BTreeMap<u64, u64>,
+    count: u64,
+}
+
+fn command(random: u64) -> Vec<u8> {
+    format!("add {} {}", random % 4, 1 + random / 4 % 9).into()
+}
+
+fn numbers(text: &[u8]) -> Vec<u64> {
+    let words = str::from_utf8(text).unwrap().split(' ');
+    words.filter_map(|it| it.parse().ok()).collect()
 }
 
 impl StateMachine for Counters {
-    type View = [u8; 16];
-    type Output = ();
+    type View = (Totals, Bug);
+    type Output = (u64, u64);
 
-    fn apply(&mut self, command: Command<'_>) -> io::Result<()> {
-        let value = &mut self.values[usize::from(command.bytes()[0] % 16)];
-        *value = value.wrapping_add(command.bytes()[1]);
-        if self.bug == Bug::NondeterministicApply {
-            *value ^= self.ticks.fetch_add(1, Relaxed);
+    fn apply(&mut self, command: Command<'_>) -> io::Result<(u64, u64)> {
+        let (numbers, calls) = (numbers(command.bytes()), self.calls.fetch_add(1, Relaxed));
+        let value = self.state.values.entry(numbers[0]).or_default();
+        let before = *value;
+        *value += numbers[1];
+        self.state.count += 1;
+        let now = UNIX_EPOCH.elapsed().unwrap();
+        let shown = match self.bug {
+            Bug::MillisecondsInOutput => now.as_millis() as u64,
+            Bug::SecondsInOutput => now.as_secs(),
+            Bug::Glitch if calls == 20 => 0,
+            Bug::NondeterministicApply if numbers[0] == 3 && 0 < before => {
+                *value += calls;
+                0
+            }
+            _ => *value,
+        };
+        Ok((shown, self.state.count))
+    }
+
+    fn view(&self) -> Self::View {
+        (self.state.clone(), self.bug)
+    }
+
+    fn save((state, bug): &Self::View, to: &mut SnapshotWriter<'_>) -> io::Result<()> {
+        write!(to, "{}", state.count * u64::from(*bug != Bug::LossySave))?;
+        let write = |(key, value)| write!(to, " {key} {value}");
+        match bug {
+            Bug::UnorderedSave => HashMap::<_, _>::from_iter(&state.values)
+                .into_iter()
+                .try_for_each(write),
+            _ => state.values.iter().try_for_each(write),
         }
-        Ok(())
-    }
-
-    fn view(&self) -> [u8; 16] {
-        self.values
-    }
-
-    fn save(view: &[u8; 16], to: &mut SnapshotWriter<'_>) -> io::Result<()> {
-        to.write_all(view)
     }
 
     fn load(&mut self, from: &mut SnapshotReader<'_>) -> io::Result<()> {
-        from.read_exact(&mut self.values)?;
-        if self.bug == Bug::LossyLoad {
-            self.values[15] = 0;
+        let mut text = Vec::new();
+        from.read_to_end(&mut text)?;
+        let numbers = numbers(&text);
+        self.state.count = numbers[0];
+        self.state.values = numbers[1..].chunks(2).map(|it| (it[0], it[1])).collect();
+        match self.bug {
+            Bug::LossyLoad => _ = self.state.values.remove(&3),
+            Bug::PanickingLoad => assert!(self.state.values.len() < 2, "too many keys"),
+            _ => {}
         }
         Ok(())
     }
 
     fn digest(&self) -> Option<u128> {
-        self.has_digest.then(|| u128::from_le_bytes(self.values))
+        let terms = self.state.values.iter();
+        let digest = terms.map(|(key, value)| u128::from(*value) << (32 * key));
+        self.has_digest.then(|| digest.sum())
+    }
+}
+
+fn machines(bug: Bug, has_digest: bool) -> impl Fn() -> Counters {
+    let calls = Arc::default();
+    move || Counters {
+        state: Totals::default(),
+        bug,
+        has_digest,
+        calls: Arc::clone(&calls),
     }
 }
 
 fn simulation(bug: Bug, has_digest: bool) -> Simulation<Counters> {
-    let ticks = Arc::default();
-    let new = move || Counters {
-        values: [0; 16],
-        bug,
-        has_digest,
-        ticks: Arc::clone(&ticks),
-    };
-    Simulation::new(new, |random| random.to_le_bytes().into())
+    Simulation::with_outputs(machines(bug, has_digest), command)
 }
 
 /// `SIM_SEEDS` sets the number of seeds.
@@ -85,53 +139,126 @@ fn correct_machine_passes_under_faults() {
     ];
     let mut errors = Vec::new();
     for seed in 0..seeds {
-        let outcome = run_with(
-            &simulation(Bug::None, seed % 2 == 1),
-            &Plan::draw(seed),
-            false,
-        );
+        let outcome = Trial::new(&simulation(Bug::None, seed % 2 == 1), seed).run(false);
         unseen.retain(|mark| outcome.coverage.count(*mark) == 0);
-        errors.extend(
-            outcome
-                .failure
-                .map(|failure| SimulationError { seed, failure }),
-        );
+        errors.extend(outcome.failure.map(|failure| (seed, failure)));
     }
     assert!(errors.is_empty(), "{errors:#?}");
     assert_eq!(unseen, []);
 }
 
-fn assert_found(bug: Bug) {
-    for has_digest in [false, true] {
-        let error = simulation(bug, has_digest).run(0..10).unwrap_err();
-        assert_eq!(error.failure.kind, "StateMachine", "{error}");
-        println!("{error}");
+/// Checks the verdict, and how each of the shrunk steps begins.
+#[track_caller]
+fn assert_blamed(simulation: &Simulation<Counters>, verdict: &str, steps: &[&str]) -> String {
+    let text = simulation.run(0..1000).unwrap_err().to_string();
+    println!("{text}");
+    assert!(text.contains(&format!("\n{verdict} at fault")), "{text}");
+    let (_, listed) = text.split_once("on a new machine:\n").unwrap();
+    let listed = Vec::from_iter(listed.lines().map_while(|it| it.strip_prefix("    ")));
+    assert_eq!(listed.len(), steps.len(), "{text}");
+    let are_expected = listed.iter().zip(steps).all(|(it, to)| it.starts_with(to));
+    assert!(are_expected, "{text}");
+    text
+}
+
+const APPLY: &str = "`apply` is";
+const SNAPSHOTS: &str = "`save` and `load` are";
+const ANY: &str = "apply \"add ";
+const ADD_3: &str = "apply \"add 3 ";
+const RELOAD: &str = "save, and load";
+
+#[test]
+fn clock_in_an_output_is_blamed_on_apply() {
+    for bug in [Bug::MillisecondsInOutput, Bug::SecondsInOutput] {
+        let text = assert_blamed(&simulation(bug, true), APPLY, &[ANY]);
+        assert!(text.contains("the output at index"), "{text}");
+        assert!(text.contains("one machine returns ("), "{text}");
     }
 }
 
 #[test]
-fn nondeterministic_apply_is_found() {
-    assert_found(Bug::NondeterministicApply);
+fn nondeterministic_state_is_blamed_on_apply() {
+    for has_digest in [false, true] {
+        let simulation = simulation(Bug::NondeterministicApply, has_digest);
+        assert_blamed(&simulation, APPLY, &[ADD_3, ADD_3]);
+    }
 }
 
 #[test]
-fn load_that_loses_state_is_found() {
-    assert_found(Bug::LossyLoad);
+fn load_that_loses_state_is_blamed_on_snapshots() {
+    for has_digest in [false, true] {
+        let simulation = simulation(Bug::LossyLoad, has_digest);
+        assert_blamed(&simulation, SNAPSHOTS, &[ADD_3, RELOAD]);
+    }
+}
+
+#[test]
+fn save_that_omits_what_only_outputs_show_is_blamed_on_snapshots() {
+    let simulation = simulation(Bug::LossySave, false);
+    let text = assert_blamed(&simulation, SNAPSHOTS, &[ANY, RELOAD, ANY]);
+    assert!(text.contains(", 2), but the loaded machine returns ("));
+}
+
+#[test]
+fn load_that_panics_is_blamed_on_snapshots() {
+    let simulation = simulation(Bug::PanickingLoad, false);
+    let text = assert_blamed(&simulation, SNAPSHOTS, &[ANY, ANY, RELOAD]);
+    assert!(text.contains("the loaded machine panics: too many keys"));
+}
+
+#[test]
+fn save_in_hash_order_is_blamed_on_save_unless_there_is_a_digest() {
+    let unordered = |has_digest| simulation(Bug::UnorderedSave, has_digest);
+    assert_blamed(&unordered(false), "`save` is", &[ANY, ANY]);
+    unordered(true).run(0..2).unwrap();
+}
+
+#[test]
+fn mismatch_that_does_not_repeat_blames_nothing() {
+    let error = simulation(Bug::Glitch, false).run(0..1).unwrap_err();
+    assert_eq!(error.failure.kind, "StateMachine");
+    assert!(error.to_string().contains("did not reproduce"), "{error}");
+    assert!(!error.to_string().contains("at fault"), "{error}");
+}
+
+#[test]
+#[expect(deprecated, reason = "it is released")]
+fn released_constructor_compares_only_states() {
+    let states = |bug| Simulation::new(machines(bug, false), command);
+    states(Bug::MillisecondsInOutput).run(0..2).unwrap();
+    assert_blamed(&states(Bug::LossyLoad), SNAPSHOTS, &[ADD_3, RELOAD]);
 }
 
 #[test]
 fn violated_invariant_names_a_seed_that_replays() {
     let simulation = simulation(Bug::None, false).invariant(|_| Ok(()));
     simulation.run([3]).unwrap();
-    let simulation = simulation.invariant(|view| match view.iter().max() {
-        Some(100..) => Err("a counter is too high".into()),
+    let simulation = simulation.invariant(|(state, _)| match state.values.values().max() {
+        Some(10..) => Err("a counter is too high".into()),
         _ => Ok(()),
     });
     let error = simulation.run(3..10).unwrap_err();
-    for part in ["seed 3: ", "a counter is too high", "trace(3)"] {
+    for part in ["seed 3: ", "a counter is too high\nprint", "trace(3)"] {
         assert!(format!("{error:?}").contains(part), "{error}");
     }
     let trace = simulation.trace(error.seed);
     assert!(trace.trim_end().ends_with(&error.failure.details));
     assert!(trace == simulation.trace(error.seed));
+}
+
+#[test]
+fn outputs_that_hold_nan_are_compared_as_text() {
+    let contrast = Outputs::<(f64, u8)>::new().contrast;
+    assert_eq!(contrast(&(f64::NAN, 1), &(f64::NAN, 1)), None);
+    assert!(contrast(&(f64::NAN, 1), &(f64::NAN, 2)).is_some());
+    assert!(contrast(&(0.5, 1), &(f64::NAN, 1)).is_some());
+}
+
+#[test]
+fn commands_print_as_text_or_as_hexadecimal() {
+    assert_eq!(replay::readable("é \"a\"\n".as_bytes()), r#""é \"a\"\n""#);
+    assert_eq!(replay::readable(&[1, 0x20]), "[01, 20]");
+    assert_eq!(replay::readable(&[0xff]), "[ff]");
+    let long = replay::readable(&[b'a'; 1000]);
+    assert!(long.ends_with("aa\"... (1000 bytes)") && long.len() < 500);
 }
