@@ -193,9 +193,10 @@ export! { holdfast_server:
 #[cfg(feature = "sim")]
 pub mod sim {
     export! { holdfast_sim:
-        Act, ClientAction, ClientOperation, ClientValue, ClockWeather, Coverage, Dice, DiskWeather,
-        Failure, FaultRates, Finale, LinkWeather, Load, Mark, Moment, NodeSettings, Options,
-        Outcome, Plan, Planned, Simulation, SimulationError, Story,
+        Act, ClientAction, ClientHistory, ClientOperation, ClientValue, ClockWeather, Coverage,
+        Dice, DiskWeather, Failure, FaultRates, Finale, HistoryError, LinkWeather, Load, Mark,
+        Model, Moment, NodeSettings, Options, Outcome, Plan, Planned, Simulation, SimulationError,
+        Story,
         history { Life, Property, Verdict, Violation, released::checkers::History,
             released::checkers::Observer, released::checkers::Step },
         model { Bounds, Elections, Ending, Finding, Limits, Prepared, PreparedEntry, Preset,

@@ -10,7 +10,7 @@ use holdfast_node::events::Output;
 use holdfast_node::lifecycle::opening::Owners;
 use holdfast_node::stepped::{Setup, SteppedNode};
 
-use super::clients::ClientValue;
+use super::clients::{ClientOperation, ClientValue};
 use super::options::NodeSettings;
 use super::world::Failure;
 use crate::store::View;
@@ -42,6 +42,17 @@ pub trait Application {
 
     /// Checks what a member has applied since the last call or since its start.
     fn compare_outputs(&mut self, _name: &str, _: &Node<Self>) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    /// The write with this number in the clients' history has its response.
+    fn wrote(&mut self, _operation: usize, _: &Output<Self::Machine>) {}
+
+    /// The read with this number has its view.
+    fn read(&mut self, _operation: usize, _: &State<Self>) {}
+
+    /// Checks the clients' history at the end. An operation that had no effect is `None`.
+    fn judge(&mut self, _operations: &[Option<ClientOperation>]) -> Result<(), Failure> {
         Ok(())
     }
 

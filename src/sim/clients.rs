@@ -58,7 +58,7 @@ pub(super) struct Clients {
     positions: u64,
     key_count: usize,
     /// Operations that were not refused.
-    operations: Vec<Option<ClientOperation>>,
+    pub operations: Vec<Option<ClientOperation>>,
 }
 
 /// One client.
@@ -310,7 +310,7 @@ impl<A: Application> World<A> {
     /// A read that goes back.
     pub fn poll(&mut self, seat: usize) -> Step {
         for mut ask in std::mem::take(&mut self.servers[seat].asks) {
-            match self.continue_request(seat, &mut ask.request)? {
+            match self.continue_request(seat, ask.operation, &mut ask.request)? {
                 Some(fate) => self.answered(seat, &ask, fate),
                 None => self.servers[seat].asks.push(ask),
             }

@@ -1,11 +1,9 @@
-//! Deterministic simulation: whole clusters in one thread, with invented
-//! networks, disks and clocks, watched by checkers that remember everything.
-//!
-//! What it must never do: read a clock, draw randomness that no seed gave,
-//! iterate over a hash, touch a file. One seed is one story, byte for byte.
-//!
-//! Compiled only with the feature `sim`; the binary carries nothing of it.
+#![doc = include_str!("README.md")]
 
+// Nothing here may read a clock, draw randomness that no seed gave, iterate over a hash or touch a
+// file, so that a seed always gives the same trace. The hidden items are for Holdfast's own crates.
+
+#[doc(hidden)]
 pub use holdfast_consensus::sim::{history, model, notation, spec};
 use holdfast_consensus::{codec, raft, types};
 use holdfast_disk as disk;
@@ -62,18 +60,28 @@ mod tale;
 #[doc(hidden)]
 pub mod linearizability;
 
+mod client_history;
 mod run;
 mod simulation;
 
+#[doc(hidden)]
 pub use agenda::Moment;
+pub use client_history::{ClientHistory, HistoryError, Model};
+#[doc(hidden)]
 pub use clients::{ClientAction, ClientOperation, ClientValue};
+#[doc(hidden)]
 pub use coverage::{Coverage, Mark, PathMark};
+#[doc(hidden)]
 pub use dice::Dice;
+#[doc(hidden)]
 pub use options::{
     ClockWeather, DiskWeather, FaultRates, LinkWeather, Load, NodeSettings, Options,
 };
+#[doc(hidden)]
 pub use plan::{Act, Finale, Plan, Planned};
+#[doc(hidden)]
 pub use run::{Outcome, run_with};
 pub use simulation::{Simulation, SimulationError};
+#[doc(hidden)]
 pub use story::Story;
 pub use world::Failure;

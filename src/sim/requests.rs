@@ -11,7 +11,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use holdfast_node::events::Event as NodeEvent;
+use holdfast_node::events::{Event as NodeEvent, Output};
 use holdfast_storage::sync::oneshot;
 
 use super::agenda::Moment;
@@ -21,7 +21,7 @@ use super::coverage::PathMark;
 use super::dice::Dice;
 use super::tickets::{Answer, Ticket, ticket};
 use super::world::{Event, Failure, World};
-use crate::types::{EntryPayload, LogIndex, Outcome, Term};
+use crate::types::{EntryPayload, LogIndex, Term};
 
 /// The server's limit on how long its batcher holds a request.
 const HOLD_MAX_MICROSECONDS: u64 = 4000;
@@ -51,7 +51,7 @@ enum Stage<A: Application> {
     /// The handler runs until that moment.
     Handling(State<A>, Moment),
     /// With the tentative view, if there was one, and whether its term had already ended.
-    Committing(Ticket<Outcome>, Option<(State<A>, bool)>),
+    Committing(Ticket<Output<A::Machine>>, Option<(State<A>, bool)>),
     /// With the result that stands if the tentative view was current.
     Confirming(Ticket<State<A>>, State<A>, ClientAction),
 }
@@ -137,6 +137,7 @@ impl<A: Application> World<A> {
     pub fn continue_request(
         &mut self,
         seat: usize,
+        operation: usize,
         request: &mut Request<A>,
     ) -> Result<Option<Fate>, Failure> {
         let (view, fate) = match &mut request.stage {
@@ -147,6 +148,7 @@ impl<A: Application> World<A> {
                     else {
                         return Ok(Some(Fate::Refused));
                     };
+                    self.application.read(operation, &view);
                     (view, Fate::Done(ClientAction::Read(Some(value))))
                 }
                 answer => return Ok(answer.map(|_| Fate::Refused)),
@@ -158,13 +160,15 @@ impl<A: Application> World<A> {
                     self.hit_if(tentative.is_some(), PathMark::TentativeRefused);
                     return Ok(Some(Fate::Refused));
                 }
-                (Some(Answer::Done(outcome)), None) => {
-                    return Ok(Some(write_fate(request.action, &outcome)));
-                }
                 (Some(Answer::Done(_)), Some((it, true))) => return Err(wrong_term(it.meta.term)),
-                (Some(Answer::Done(outcome)), Some((view, false))) => {
+                (Some(Answer::Done(output)), tentative) => {
+                    self.application.wrote(operation, &output);
+                    let fate = write_fate(request.action, &A::outcome(output));
+                    let Some((view, _)) = tentative else {
+                        return Ok(Some(fate));
+                    };
                     self.coverage.hit_path(PathMark::TentativeCommitted);
-                    (view, write_fate(request.action, &outcome))
+                    (view, fate)
                 }
             },
             Stage::Confirming(ticket, view, result) => match ticket.poll() {
@@ -242,7 +246,7 @@ impl<A: Application> World<A> {
         pace: Pace,
         term: Option<Term>,
         write: EntryPayload,
-    ) -> Option<Ticket<Outcome>> {
+    ) -> Option<Ticket<Output<A::Machine>>> {
         let server = &mut self.servers[seat];
         let proposal = server.node.as_ref()?.session.events.proposal(term, write);
         let response = proposal.map(|(proposal, response)| {
@@ -250,7 +254,7 @@ impl<A: Application> World<A> {
             response
         });
         self.hold(seat, pace);
-        Some(ticket(response, A::outcome))
+        Some(ticket(response, |it| it))
     }
 
     fn read(&mut self, seat: usize, pace: Pace) -> Ticket<State<A>> {

@@ -62,7 +62,8 @@ fn live(world: &mut World<impl Application>) -> Step {
     world.found()?;
     world.begin_care();
     world.run_until(world.plan.rough_end())?;
-    world.calm_down()
+    world.calm_down()?;
+    world.application.judge(&world.clients.operations)
 }
 
 /// The panic's message, without the numbers, names the kind.

@@ -1,6 +1,7 @@
 //! The simulator for an application's own state machine.
 
 mod recorded;
+mod referee;
 mod replay;
 mod trial;
 
@@ -10,8 +11,9 @@ use std::sync::Arc;
 use holdfast_node::StateMachine;
 
 use self::recorded::{Outputs, Subject};
+use self::referee::{Referee, Responses, Translation};
 use self::trial::Trial;
-use super::Failure;
+use super::{Failure, Model};
 
 /// Runs a state machine on simulated clusters, under crashes, membership changes, and faults of
 /// the network, the disks and the clocks. A seed determines the whole run.
@@ -23,8 +25,10 @@ pub struct Simulation<M: StateMachine> {
     subject: Subject<M>,
     command: Box<dyn Fn(u64) -> Vec<u8> + Send + Sync>,
     invariants: Vec<Invariant<M::View>>,
+    referee: Option<NewReferee<M>>,
 }
 
+type NewReferee<M> = Box<dyn Fn() -> Box<dyn Referee<M>> + Send + Sync>;
 type Invariant<V> = Box<dyn Fn(&V) -> Result<(), String> + Send + Sync>;
 
 impl<M: StateMachine> Simulation<M> {
@@ -58,6 +62,7 @@ impl<M: StateMachine> Simulation<M> {
             },
             command: Box::new(command),
             invariants: Vec::new(),
+            referee: None,
         }
     }
 
@@ -68,6 +73,37 @@ impl<M: StateMachine> Simulation<M> {
         check: impl Fn(&M::View) -> Result<(), String> + Send + Sync + 'static,
     ) -> Self {
         self.invariants.push(Box::new(check));
+        self
+    }
+
+    /// Checks at the end of each seed that the clients' history is linearizable against a model,
+    /// which begins as `initial`. This replaces an earlier model.
+    ///
+    /// `input` turns a command into the model's request, and `From` turns the machine's output into
+    /// the model's response. `read` stands for a client's read: it gets a linearizable view and a
+    /// random number, and returns a request that changes nothing, with that view's response to it.
+    ///
+    /// The history includes writes with an unknown outcome. If it is too hard to search, the model
+    /// must instead agree with the machine in the order of the log, so each seed gets a verdict.
+    #[must_use]
+    pub fn linearizable<S>(
+        mut self,
+        initial: S,
+        input: impl Fn(&[u8]) -> S::Input + Send + Sync + 'static,
+        read: impl Fn(&M::View, u64) -> (S::Input, S::Output) + Send + Sync + 'static,
+    ) -> Self
+    where
+        S: Model<Output: From<M::Output>> + Send + Sync + 'static,
+        M::Output: Clone + PartialEq + Debug,
+    {
+        let model = Arc::new(Translation::<M, S> {
+            initial,
+            input: Box::new(input),
+            output: |it| it.clone().into(),
+            read: Box::new(read),
+        });
+        self.subject.outputs = Some(Outputs::new());
+        self.referee = Some(Box::new(move || Box::new(Responses::new(&model))));
         self
     }
 

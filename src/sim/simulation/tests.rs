@@ -9,7 +9,7 @@ use std::time::UNIX_EPOCH;
 use holdfast_node::{Command, SnapshotReader, SnapshotWriter};
 
 use super::*;
-use crate::Mark;
+use crate::{ClientAction, ClientOperation, Mark};
 
 #[derive(Clone, Copy, PartialEq)]
 enum Bug {
@@ -24,6 +24,9 @@ enum Bug {
     LossyLoad,
     PanickingLoad,
     UnorderedSave,
+    /// All replicas make the same mistake, which only a model can find.
+    CountWraps,
+    ViewHidesKey,
 }
 
 /// The command `add KEY AMOUNT` returns the key's new value and the count of commands so far.
@@ -71,7 +74,10 @@ impl StateMachine for Counters {
             }
             _ => *value,
         };
-        Ok((shown, self.state.count))
+        match self.bug {
+            Bug::CountWraps => Ok((shown, self.state.count % 16)),
+            _ => Ok((shown, self.state.count)),
+        }
     }
 
     fn view(&self) -> Self::View {
@@ -124,12 +130,43 @@ fn simulation(bug: Bug, has_digest: bool) -> Simulation<Counters> {
     Simulation::with_outputs(machines(bug, has_digest), command)
 }
 
+#[derive(Debug)]
+enum Input {
+    Add(u64, u64),
+    Get(u64),
+}
+
+impl Model for Totals {
+    type Input = Input;
+    type Output = (u64, u64);
+
+    fn step(&mut self, input: &Input) -> (u64, u64) {
+        if let Input::Add(key, amount) = *input {
+            *self.values.entry(key).or_default() += amount;
+            self.count += 1;
+        }
+        let (Input::Add(key, _) | Input::Get(key)) = input;
+        (*self.values.get(key).unwrap_or(&0), self.count)
+    }
+}
+
+fn with_model(bug: Bug, has_digest: bool) -> Simulation<Counters> {
+    let input = |bytes: &[u8]| Input::Add(numbers(bytes)[0], numbers(bytes)[1]);
+    simulation(bug, has_digest).linearizable(Totals::default(), input, |(state, bug), random| {
+        let key = random % 4;
+        let is_hidden = *bug == Bug::ViewHidesKey && key == 3;
+        let value = state.values.get(&key).filter(|_| !is_hidden);
+        (Input::Get(key), (*value.unwrap_or(&0), state.count))
+    })
+}
+
 /// `SIM_SEEDS` sets the number of seeds.
 #[test]
 fn correct_machine_passes_under_faults() {
     let seeds = std::env::var("SIM_SEEDS").map_or(10, |it| it.parse().unwrap());
     let mut unseen = vec![
         Mark::WriteDone,
+        Mark::WriteUnknown,
         Mark::FollowerRead,
         Mark::PowerCut,
         Mark::Partitioned,
@@ -139,7 +176,7 @@ fn correct_machine_passes_under_faults() {
     ];
     let mut errors = Vec::new();
     for seed in 0..seeds {
-        let outcome = Trial::new(&simulation(Bug::None, seed % 2 == 1), seed).run(false);
+        let outcome = Trial::new(&with_model(Bug::None, seed % 2 == 1), seed).run(false);
         unseen.retain(|mark| outcome.coverage.count(*mark) == 0);
         errors.extend(outcome.failure.map(|failure| (seed, failure)));
     }
@@ -227,6 +264,78 @@ fn released_constructor_compares_only_states() {
     let states = |bug| Simulation::new(machines(bug, false), command);
     states(Bug::MillisecondsInOutput).run(0..2).unwrap();
     assert_blamed(&states(Bug::LossyLoad), SNAPSHOTS, &[ADD_3, RELOAD]);
+}
+
+#[test]
+fn response_that_the_model_would_not_give_is_found() {
+    for (bug, last) in [
+        (Bug::CountWraps, "Add("),
+        (Bug::ViewHidesKey, "Get(3) -> (0, "),
+    ] {
+        simulation(bug, false).run([0]).unwrap();
+        let error = with_model(bug, false).run([0]).unwrap_err();
+        println!("{error}");
+        assert_eq!(error.failure.kind, "Linearizability", "{error}");
+        let line = error.failure.details.lines().last().unwrap();
+        assert!(line.contains(last), "{error}");
+        assert!(!error.to_string().contains("at fault"), "{error}");
+    }
+}
+
+#[test]
+fn model_leaves_the_events_of_a_seed_alone() {
+    assert!(simulation(Bug::None, false).trace(1) == with_model(Bug::None, false).trace(1));
+}
+
+/// Its state depends on the order of all commands, and only the final reads show it, so the search
+/// would have to try every order of concurrent writes.
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
+struct Chain(u64);
+
+impl Model for Chain {
+    type Input = Option<u64>;
+    type Output = Option<u64>;
+
+    fn step(&mut self, input: &Option<u64>) -> Option<u64> {
+        let Some(number) = input else {
+            return Some(self.0);
+        };
+        self.0 = self.0.wrapping_mul(31).wrapping_add(*number);
+        None
+    }
+}
+
+#[test]
+fn history_that_is_too_hard_to_search_is_judged_in_the_order_of_the_log() {
+    let operation = |call, returned, action| ClientOperation {
+        process: 0,
+        key: 0,
+        call,
+        returned: Some(returned),
+        action,
+    };
+    let writes = (0..20).map(|it| operation(0, 1, ClientAction::Write(Some(it))));
+    let read = operation(2, 3, ClientAction::Read(None));
+    let operations = Vec::from_iter(writes.chain([read]).map(Some));
+    let log = Vec::from_iter((0..20).map(|index| recorded::Applied {
+        index,
+        bytes: vec![19 - index as u8],
+        output: Some((0, 0)),
+    }));
+    let mut chain = Chain::default();
+    (0..20).rev().for_each(|it| _ = chain.step(&Some(it)));
+    for (seen, is_legal) in [(chain.0, true), (chain.0 + 1, false)] {
+        let mut referee = Responses::new(&Arc::new(Translation::<Counters, _> {
+            initial: Chain::default(),
+            input: Box::new(|bytes| Some(bytes[0].into())),
+            output: |_| None,
+            read: Box::new(move |_, _| (None, Some(seen))),
+        }));
+        referee.read(20, 19, 0, &(Totals::default(), Bug::None));
+        let command = |random| [random as u8].into();
+        let verdict = referee.judge(&operations, &command, &Vec::from_iter(&log));
+        assert_eq!(verdict.is_ok(), is_legal, "{verdict:?}");
+    }
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! One seed of a [`Simulation`]: its cluster, and the commands that this has committed.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
@@ -10,9 +11,12 @@ use holdfast_node::plain::Plain;
 use holdfast_node::snapshots::Snapshots;
 use holdfast_node::stepped::Setup;
 
-use super::super::application::{Application, Node, Opened};
-use super::super::{ClientValue, Failure, NodeSettings, Outcome, Plan, run_with};
+use super::super::application::{Application, Node, Opened, State};
+use super::super::{
+    ClientOperation, ClientValue, Dice, Failure, NodeSettings, Outcome, Plan, run_with,
+};
 use super::recorded::{Applied, Recorded};
+use super::referee::Referee;
 use super::{Simulation, replay};
 use crate::types::EntryPayload;
 
@@ -24,6 +28,11 @@ pub struct Trial<'a, M: StateMachine> {
     seed: u64,
     /// By log index, with the name of the first node that applied it.
     committed: BTreeMap<u64, (Applied<M::Output>, String)>,
+    /// By random number. The user's function may return another command when it is called again.
+    commands: RefCell<BTreeMap<u64, Arc<[u8]>>>,
+    referee: Option<Box<dyn Referee<M>>>,
+    /// Only for reads, so that a seed has the same events with and without a model.
+    dice: Dice,
 }
 
 impl<'a, M: StateMachine> Trial<'a, M> {
@@ -32,6 +41,9 @@ impl<'a, M: StateMachine> Trial<'a, M> {
             simulation,
             seed,
             committed: BTreeMap::new(),
+            commands: RefCell::default(),
+            referee: simulation.referee.as_ref().map(|new| new()),
+            dice: Dice::new(seed, 7),
         }
     }
 
@@ -55,6 +67,11 @@ impl<'a, M: StateMachine> Trial<'a, M> {
             None => String::new(),
         }
     }
+
+    fn command_for(&self, random: u64) -> Arc<[u8]> {
+        let new = || (self.simulation.command)(random).into();
+        Arc::clone(self.commands.borrow_mut().entry(random).or_insert_with(new))
+    }
 }
 
 impl<M: StateMachine> Application for &mut Trial<'_, M> {
@@ -73,8 +90,7 @@ impl<M: StateMachine> Application for &mut Trial<'_, M> {
     }
 
     fn command(&self, _: u64, _: Option<ClientValue>, random: ClientValue) -> EntryPayload {
-        let random = random.expect("a write has a value");
-        EntryPayload::Command((self.simulation.command)(random).into())
+        EntryPayload::Command(self.command_for(random.expect("a write has a value")))
     }
 
     fn inspect(&self, node: &Node<Self>) -> Result<u64, String> {
@@ -104,5 +120,29 @@ impl<M: StateMachine> Application for &mut Trial<'_, M> {
             }
         }
         Ok(())
+    }
+
+    fn wrote(&mut self, operation: usize, output: &Option<M::Output>) {
+        if let (Some(referee), Some(output)) = (&mut self.referee, output) {
+            referee.wrote(operation, output);
+        }
+    }
+
+    fn read(&mut self, operation: usize, state: &State<Self>) {
+        if let Some(referee) = &mut self.referee {
+            referee.read(operation, state.meta.index.0, self.dice.roll(), &state.view);
+        }
+    }
+
+    fn judge(&mut self, operations: &[Option<ClientOperation>]) -> Result<(), Failure> {
+        let Some(mut referee) = self.referee.take() else {
+            return Ok(());
+        };
+        let log = Vec::from_iter(self.committed.values().map(|(it, _)| it));
+        let verdict = referee.judge(operations, &|random| self.command_for(random), &log);
+        verdict.map_err(|error| Failure {
+            kind: "Linearizability".into(),
+            details: error.to_string(),
+        })
     }
 }
