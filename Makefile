@@ -10,7 +10,7 @@
 #
 # Longer runs: replay, jepsen, sim, model, mutants, cargo-mutants, loom, kills, faults, archive, bench,
 # scale, soak, merging, fuzz, openapi, differential, kubernetes, compat, histories, unsafe,
-# dist-test, container-test, chart, monitoring, vault. Each is described below.
+# dist-test, container-test, chart, monitoring, vault, library. Each is described below.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -100,7 +100,7 @@ test test-rest:
 ## The long campaigns at their default sizes, which takes hours and needs root. It skips those
 ## whose result in tests/release/results.json still holds. CAMPAIGNS selects some, and
 ## release-status only says which are due.
-.PHONY: release-check release-status release-tests newest
+.PHONY: release-check release-status release-tests newest library
 release-check release-status:
 	@$(PYTHON) tests/release/check.py $(if $(filter release-status,$@),--status) $(CAMPAIGNS)
 
@@ -110,6 +110,11 @@ release-tests: venv
 ## The workspace and its unit tests with the newest dependencies that the manifests allow.
 newest:
 	tests/release/newest.sh
+
+## A dry run of publishing the library, which uploads nothing. Then a project outside the workspace
+## builds the last commit's examples, runs a simulation, and counts the crates that it needs.
+library:
+	$(PYTHON) tests/release/library.py
 
 ## TESTS filters the tests by name. Many of them wait for timers, hence the threads.
 check: lint

@@ -69,8 +69,8 @@ PACKAGING = "src/packaging/"
 # The client tests run the commands in these pages.
 RUNBOOKS = ("README.md", "src/node/README.md", "docs/first-application.md")
 RUNBOOKS += tuple(f"docs/{it}/" for it in ("auth", "operating", "reference", "secrets"))
-# The harness checks its catalogue of mutants against this page.
-PAGES = (*RUNBOOKS, "jepsen/mutants/README.md")
+# The harness checks its catalogue of mutants against one page, and `library` runs the other's code.
+PAGES = (*RUNBOOKS, "jepsen/mutants/README.md", "src/sim/README.md")
 
 # The shortest come first, so that a failure shows early.
 CAMPAIGNS = (
@@ -84,6 +84,9 @@ CAMPAIGNS = (
         runs_crate_tests=True,
     ),
     Campaign("vault", uses=clients("testdata/")),
+    Campaign(
+        "library", ("holdfast-sim",), ("src/node/examples/", "src/sim/README.md"), is_daily=True
+    ),
     Campaign("newest", uses=("tests/release/newest.sh",), runs_crate_tests=True, is_daily=True),
     Campaign(
         "container-test",
