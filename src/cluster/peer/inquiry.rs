@@ -50,9 +50,9 @@ use tokio_rustls::{TlsConnector, client};
 use zeroize::Zeroizing;
 
 use super::tls::{LoadedKeyring, PeerTls};
-use crate::membership::PeerKeys;
 use crate::membership::keyring::KEYRING_BYTES_MAX;
 use crate::membership::member_key::{Channel, PROOF_BYTES};
+use crate::membership::{Keyring, PeerKeys};
 use crate::physical::NoticeSource;
 use crate::types::{ClusterId, LogIndex};
 
@@ -143,7 +143,7 @@ async fn ask_all(tls: &PeerTls, roster: &Roster, successions: &Successions) -> b
         async move {
             let answer = timeout(ANSWER_TIME_MAX, ask(&loaded, cluster, &address)).await;
             match answer {
-                Ok(Ok(Answer::Keyring(keys))) if loaded.keys.as_of < keys.as_of => {
+                Ok(Ok(Answer::Keyring(keys))) if is_newer(&keys, &loaded.keys) => {
                     adopt(tls, roster, &address, keys)
                 }
                 Ok(Ok(Answer::Succession(word))) => {
@@ -161,6 +161,13 @@ async fn ask_all(tls: &PeerTls, roster: &Roster, successions: &Successions) -> b
     });
     let news = join_all(asked).await;
     news.contains(&true)
+}
+
+/// In HA-only mode the keyring is not in the log, so both indexes are 0. Its term then decides,
+/// which a rollback of the database does not lower.
+fn is_newer(theirs: &PeerKeys, own: &PeerKeys) -> bool {
+    let term = |it: &PeerKeys| Keyring::parse(&it.keyring).ok().map(|it| it.term);
+    own.as_of < theirs.as_of || own.as_of == LogIndex(0) && term(own) < term(theirs)
 }
 
 fn adopt(tls: &PeerTls, roster: &Roster, address: &str, keys: PeerKeys) -> bool {

@@ -82,6 +82,8 @@ pub trait Membership: Send + Sync {
     fn hand_over(&self, node_id: String) -> Pending<'_, ()>;
 
     fn committed_servers(&self) -> Pending<'_, (u64, Vec<ServerInfo>)>;
+    /// The peer keyring in use, which the node may have got from a peer.
+    fn peer_keys(&self) -> Option<PeerKeys>;
     fn members_without(&self, keyring: KeyringDigest) -> Vec<String>;
     fn api_address_of(&self, node_id: &str) -> Option<String>;
     fn cluster_health(&self) -> Result<ClusterHealth, PhysicalError>;

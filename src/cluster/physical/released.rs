@@ -107,6 +107,9 @@ macro_rules! bridge {
                     _ => failed("this storage cannot join a copy that was made for a drill"),
                 }
             }
+            fn peer_keys(&self) -> Option<PeerKeys> {
+                None
+            }
             fn add_to_timeline(&self, _: EventKind, _: &str) {}
             $(fn $m(&self, $($ma: $mt),*) -> $mr { self.0.$m($($ma),*) })*
         }

@@ -4,7 +4,7 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::SystemTime;
 
 use holdfast_node::lock::Lock;
 
@@ -20,12 +20,6 @@ use crate::types::{Operation, Outcome, Precondition, Transaction};
 
 /// A seize skips sequence numbers, because a step of unknown outcome may have taken the next.
 const SEIZE_GAP: u64 = 16;
-
-/// A node that has had no leader for this long tries the latest timeline.
-const SEARCH_AFTER: Duration = Duration::from_secs(5);
-/// It then changes between that and the recorded database, slowly enough to take up the peer keys
-/// of each.
-const SEARCH_PERIOD: Duration = Duration::from_secs(20);
 
 pub(super) const EMPTY: &str = "the storage is empty, or lacks its keys, although it was \
     initialized: restore a backup, or correct the storage stanza. To start over, empty every \
@@ -58,7 +52,6 @@ pub(super) struct DatabaseHistory {
     is_replicated: AtomicBool,
     /// Raft runs. A sealed node must open whichever state it finds, or it could never start Raft.
     is_running: AtomicBool,
-    leaderless_since: Mutex<Option<Instant>>,
 }
 
 impl DatabaseHistory {
@@ -78,7 +71,6 @@ impl DatabaseHistory {
             has_keys: AtomicBool::default(),
             is_replicated: AtomicBool::default(),
             is_running: AtomicBool::default(),
-            leaderless_since: Mutex::default(),
         }
     }
 
@@ -140,25 +132,10 @@ impl DatabaseHistory {
         survey
     }
 
-    /// A node that was down during a failover has a record that names the old primary. If that
-    /// runs again, it may have only peer keys that the members no longer accept.
     fn preferred(&self, record: &Record) -> Identity {
-        if self.has_old_leader() {
-            return Identity::default();
-        }
-        let has_leader = |raft: &Arc<dyn Lifecycle>| raft.leadership().borrow().leader.is_some();
-        let mut since = self.leaderless_since.locked();
-        if !self.is_running() || self.raft.as_ref().is_none_or(has_leader) {
-            *since = None;
-            return record.database.clone();
-        }
-        let searching = since
-            .get_or_insert_with(Instant::now)
-            .elapsed()
-            .checked_sub(SEARCH_AFTER);
-        match searching.map(|it| it.as_secs() / SEARCH_PERIOD.as_secs() % 2) {
-            Some(0) => Identity::default(),
-            _ => record.database.clone(),
+        match self.has_old_leader() {
+            true => Identity::default(),
+            false => record.database.clone(),
         }
     }
 

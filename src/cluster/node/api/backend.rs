@@ -264,6 +264,10 @@ impl Membership for RaftNode {
         })
     }
 
+    fn peer_keys(&self) -> Option<PeerKeys> {
+        self.instance().port()?.tls.keys()
+    }
+
     fn members_without(&self, keyring: KeyringDigest) -> Vec<String> {
         let (own, peers) = (self.instance().directory.identity.id, self.peer_states());
         let has_it = |id| id == own || peers.get(&id).and_then(|it| it.keyring) == Some(keyring);

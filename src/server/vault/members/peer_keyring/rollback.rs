@@ -9,8 +9,8 @@ use crate::vault::members::Members;
 use crate::vault::storage::{Committed, PEER_KEYRING, Session};
 use crate::vault::{Result, lock};
 
-/// How long a node that hears from no leader waits for the keyring to be stored again. An active
-/// node that started after the rollback knows only the stored one.
+/// How long a node that hears from no leader waits for the keyring to be stored again. A node of
+/// release 0.3.0 that started after the rollback knows only the stored one.
 const KEPT_FOR: Duration = Duration::from_secs(10);
 
 /// The newest keyring that this member has used in HA-only mode.
@@ -58,8 +58,16 @@ pub(super) async fn undo(
         .storage
         .silence()
         .is_none_or(|silence| silence < KEPT_FOR / 2);
+    let membership = members.backend.membership().filter(|_| is_member);
+    let in_use = membership.and_then(|it| Keyring::parse(&it.peer_keys()?.keyring).ok());
     let json = {
         let state = &mut lock(&members.peer_keyring).live;
+        // A node that started after the rollback has got the current one from a peer.
+        if let Some((live, in_use)) = state.as_mut().zip(in_use)
+            && live.keyring.term < in_use.term
+        {
+            live.keyring = in_use;
+        }
         let kept = state.as_mut().filter(|_| is_member).and_then(|live| {
             let json = live.newer_than(keyring)?.to_stored();
             // A restore can refuse writes for long, while it builds the table's index.
