@@ -4,7 +4,6 @@ It publishes nothing. Both ways see only what is committed.
 """
 
 import json
-import os
 import pathlib
 import re
 import shutil
@@ -13,7 +12,6 @@ import tempfile
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "src/node/examples"
-ENVIRONMENT = os.environ | {"CARGO_TARGET_DIR": str(ROOT / "target/library")}
 
 MANIFEST = """[package]
 name = "user"
@@ -43,7 +41,7 @@ fn main() {
 
 
 def cargo(folder: pathlib.Path, *arguments: str) -> str:
-    return subprocess.check_output(["cargo", *arguments], cwd=folder, env=ENVIRONMENT, text=True)
+    return subprocess.check_output(["cargo", *arguments], cwd=folder, text=True)
 
 
 def from_git(name: str) -> str:
@@ -91,9 +89,9 @@ def try_project(project: pathlib.Path, node: dict) -> None:
     manifest += "\n[dev-dependencies]\n" + example_dependencies(node)
     (project / "Cargo.toml").write_text(manifest)
     shutil.copytree(EXAMPLES, project / "examples")
-    cargo(project, "build", "--bins", "--examples")
+    cargo(project, "build", "--bins", "--examples", "--target-dir=target")
     for program in ("json", "simulation"):
-        subprocess.check_call([ROOT / "target/library/debug" / program])
+        subprocess.check_call([project / "target/debug" / program])
     print(f"crates: {alone} for the node, {with_simulator} with the simulator")
 
 
@@ -101,10 +99,12 @@ def main() -> None:
     packages = json.loads(cargo(ROOT, "metadata", "--format-version=1", "--no-deps"))["packages"]
     # An empty list of registries means `publish = false`.
     published = [f"--package={it['name']}" for it in packages if it["publish"] != []]
-    cargo(ROOT, "publish", "--dry-run", "--locked", *published)
     node = next(it for it in packages if it["name"] == "holdfast-node")
-    with tempfile.TemporaryDirectory() as project:
-        try_project(pathlib.Path(project), node)
+    # Cargo keeps the packages that it unpacks for a target folder, and assumes that a version never
+    # changes. In a folder that it has seen, it would verify against an earlier run's sources.
+    with tempfile.TemporaryDirectory() as folder:
+        cargo(ROOT, "publish", "--dry-run", "--locked", f"--target-dir={folder}/target", *published)
+        try_project(pathlib.Path(folder), node)
 
 
 if __name__ == "__main__":
