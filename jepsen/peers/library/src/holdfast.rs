@@ -1,4 +1,4 @@
-//! Holdfast's node with its default options. It always uses mutual TLS.
+//! Holdfast's node with its default options.
 
 use std::fs;
 use std::io::{self, Write};
@@ -11,7 +11,7 @@ use holdfast_node::{
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 
 use crate::replica::{LEADER, NODES, Replica, Site, until};
-use crate::wire;
+use crate::wire::{self, TLS_FILES};
 
 pub struct Holdfast(Node<Counter>);
 
@@ -88,5 +88,3 @@ impl StateMachine for Counter {
         wire::read(from).map(|count| self.0 = count)
     }
 }
-
-const TLS_FILES: [&str; 3] = ["ca.pem", "certificate.pem", "key.pem"];

@@ -97,7 +97,7 @@ fn main() -> Result<()> {
         flags.contenders.rotate_left(1);
     }
     println!(
-        "Three processes on loopback, {}-byte commands. Holdfast uses TLS, the others plain TCP.\n\
+        "Three processes on loopback, {}-byte commands, mutual TLS.\n\
          Median (minimum–maximum) of {} turns of {} s. CPU covers all three processes.\n\n\
          | proposers | library | commits/s | p50 µs | p99 µs | CPU µs per commit |\n\
          |--:|---|--:|--:|--:|--:|",
@@ -124,9 +124,7 @@ fn main() -> Result<()> {
 
 fn measure(flags: &Flags, contender: Contender, proposers: u16) -> Result<Figures> {
     let directory = tempfile::tempdir_in(&flags.directory)?;
-    if contender == Contender::Holdfast {
-        holdfast::write_tls_files(directory.path())?;
-    }
+    holdfast::write_tls_files(directory.path())?;
     let nodes = NODES.map(|id| Process::spawn(contender, id, directory.path()));
     let mut nodes: Vec<_> = Result::from_iter(nodes)?;
     verify(&mut nodes, 0)?;

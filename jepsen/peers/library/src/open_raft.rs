@@ -26,7 +26,6 @@ use openraft::type_config::alias::{
 use openraft::{BasicNode, Config, EntryPayload, Raft, SnapshotPolicy, StoredMembership};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::net::TcpStream;
 
 use crate::engine::{Change, Writer};
 use crate::replica::{HEARTBEAT_MS, LEADER, Replica, SNAPSHOT_ENTRIES, Site, until};
@@ -344,7 +343,7 @@ struct Peer {
 
 impl Peer {
     async fn connect(&self, call: Call) -> io::Result<Connection> {
-        let mut connection = wire::framed(TcpStream::connect(&self.address).await?);
+        let mut connection = wire::connect(&self.address).await?;
         connection.send(encode(&call)).await?;
         Ok(connection)
     }

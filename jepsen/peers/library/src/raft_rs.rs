@@ -12,7 +12,6 @@ use protobuf::Message as _;
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::storage::MemStorage;
 use raft::{Config, RawNode, StateRole};
-use tokio::net::TcpStream;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
@@ -47,7 +46,8 @@ impl Replica for RaftRs {
             let (sender, mut messages) = unbounded_channel::<Message>();
             let frames = stream::poll_fn(move |context| messages.poll_recv(context))
                 .map(|message| Ok(Bytes::from(message.write_to_bytes()?)));
-            tokio::spawn(frames.forward(wire::framed(TcpStream::connect(address).await?)));
+            // The handshake needs the peer to accept, which it does only after this loop.
+            tokio::spawn(async move { frames.forward(wire::connect(address).await?).await });
             peers.insert(id, sender);
         }
         let (events, inbox) = unbounded_channel();

@@ -98,7 +98,8 @@ pub async fn run() -> Result<()> {
         eprintln!("{panic}");
         process::exit(1)
     }));
-    let (contender, site) = wire::read(io::stdin())?;
+    let (contender, site): (_, Site) = wire::read(io::stdin())?;
+    wire::load_tls(&site.directory)?;
     let served = match contender {
         Contender::Holdfast => serve::<holdfast::Holdfast>(&site).await,
         Contender::Openraft => serve::<open_raft::Openraft>(&site).await,
