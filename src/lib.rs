@@ -124,14 +124,11 @@ export! { holdfast_cluster:
 /// A Raft node for your own state machine: the public part of [`holdfast_node`].
 pub mod replica {
     export! { holdfast_node:
-        COMMAND_BYTES_MAX, Command, Error, JoinGrant, JoinRequest, Member, Node, Options,
-        SnapshotReader, SnapshotWriter, StateMachine, Suffrage, TlsFiles,
+        Batch, COMMAND_BYTES_MAX, Command, Error, JoinGrant, JoinRequest, Member, Node, Options,
+        Persistent, RequestId, Role, Sessions, SnapshotReader, SnapshotWriter, StateMachine, Status,
+        Suffrage, TlsFiles,
     }
 }
-
-#[cfg(doctest)]
-#[doc = include_str!("node/README.md")]
-mod replica_guide {}
 
 mod released;
 

@@ -34,9 +34,13 @@ pub enum Error {
     /// The node belongs to no cluster yet, is repairing its log, or was stopped.
     #[error("raft is not running")]
     NotRunning,
-    /// The node has stopped for good, for example after a disk error.
-    #[error("storage failed: {0}")]
+    /// The node has stopped for good, after a fault of its disk or its state machine.
+    #[error("the node has failed: {0}")]
     Failed(String),
+    /// The cluster has evicted the session. This attempt had no effect, but an earlier one with the
+    /// same id may have had. Open a new session.
+    #[error("the session has expired: open a new one")]
+    SessionExpired,
 }
 
 impl Error {

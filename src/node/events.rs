@@ -84,6 +84,8 @@ pub struct Proposal<M: StateMachine> {
     pub payload: EntryPayload,
     /// If set, the entry must directly follow this index, or else the result is `Busy`.
     pub after: Option<LogIndex>,
+    /// A follower sends the command to its leader.
+    pub may_forward: bool,
     pub reply: ProposalReply<M>,
 }
 
@@ -95,6 +97,7 @@ impl<M: StateMachine> Proposal<M> {
         let proposal = Self {
             payload,
             after,
+            may_forward: false,
             reply,
         };
         (proposal, outcome)

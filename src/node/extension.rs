@@ -6,20 +6,48 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::board::Published;
+use crate::directory::Directory;
 use crate::events::{Output, Update};
 use crate::machine::{Command, StateMachine};
 use crate::membership::policy::Policy;
 use crate::session::Session;
 use crate::snapshot::{SnapshotError, SnapshotInfo, Usage};
 use crate::snapshots::Snapshots;
-use crate::snapshots::content::{self, Target};
+use crate::snapshots::content::{self, SnapshotReader, Target};
 use crate::types::{Entry, EntryPayload, LogIndex, Millis, NodeId, SnapshotMeta};
 
 /// The defaults suit a state in memory.
 #[expect(unused_variables, reason = "the defaults ignore their arguments")]
 pub trait Extension<M: StateMachine>: Send + Sync {
-    /// An empty state machine.
+    /// An empty state machine. The node never asks for a persistent one.
     fn machine(&self) -> M;
+
+    /// Whether the machine keeps its state across restarts. It then has a single instance, which the
+    /// node clears and fills in place.
+    fn is_persistent(&self) -> bool {
+        false
+    }
+
+    /// The state that recovery begins with.
+    fn open(&self, directory: &Directory) -> io::Result<State<M>> {
+        let (machine, meta) = (self.machine(), SnapshotMeta::default());
+        Ok(State { machine, meta })
+    }
+
+    /// Runs before a view or a digest is taken of the state.
+    fn commit(&self, state: &mut State<M>, must_sync: bool) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Empties a persistent machine.
+    fn clear(&self, state: &mut State<M>) -> io::Result<()> {
+        unreachable!("the node replaces a machine in memory")
+    }
+
+    /// Whether a new command would wait too long behind `backlog` entries.
+    fn is_overloaded(&self, backlog: u64) -> bool {
+        false
+    }
 
     /// Called at each start of Raft.
     fn start(&self, session: &Arc<Session<M>>) -> Workers;
@@ -81,7 +109,8 @@ pub trait Extension<M: StateMachine>: Send + Sync {
 
     /// Applies entries during recovery, and calls `count` for each.
     fn replay(&self, state: &mut State<M>, entries: &[Entry], count: &dyn Fn()) -> io::Result<()> {
-        (entries.iter()).try_for_each(|entry| state.apply(self, entry).map(|_| count()))
+        (entries.iter()).try_for_each(|entry| state.apply(self, entry).map(|_| count()))?;
+        self.commit(state, false)
     }
 
     /// Whether its files are corrupt. An entry that fails then waits for the [`Healer`].
@@ -144,7 +173,7 @@ pub enum Merging {
     CatchUp,
 }
 
-/// What the schedules of snapshots and digests depend on.
+/// What the schedules of batches, snapshots and digests depend on.
 #[derive(Clone, Copy, Default)]
 pub struct Shape {
     /// Its snapshots write only the changes.
@@ -155,6 +184,8 @@ pub struct Shape {
     pub generation: u64,
     /// The last command that asked the replicas to compare their digests.
     pub compared_at: LogIndex,
+    /// The commands since the last commit have taken so long that their replies should leave.
+    pub is_batch_full: bool,
 }
 
 /// What a state needs on the disk.
@@ -181,16 +212,48 @@ impl<M: StateMachine> State<M> {
         Self { machine, meta }
     }
 
-    /// Calls `count` for each record. See [`content::corruption`] for the errors.
+    /// Drops a state that recovery will build again. A persistent one stays as it was committed.
+    pub fn forget(&mut self, extension: &dyn Extension<M>) {
+        if !extension.is_persistent() {
+            *self = Self::empty(extension);
+        }
+    }
+
+    /// Empties any state.
+    pub fn clear(&mut self, extension: &dyn Extension<M>) -> io::Result<()> {
+        self.forget(extension);
+        self.meta = SnapshotMeta::default();
+        match extension.is_persistent() {
+            true => extension.clear(self),
+            false => Ok(()),
+        }
+    }
+
+    /// Replaces the state, and calls `count` for each record. A corrupt file changes nothing. See
+    /// [`content::corruption`] for the errors.
     pub fn load(
+        &mut self,
         extension: &dyn Extension<M>,
         snapshots: &Snapshots,
         info: &SnapshotInfo,
         count: &(dyn Fn() + Sync),
-    ) -> io::Result<Self> {
-        let (mut machine, meta) = (extension.machine(), info.meta.clone());
-        content::read(snapshots, info, count, |from| machine.load(from))?;
-        Ok(Self { machine, meta })
+    ) -> io::Result<()> {
+        let fill = |it: &mut M| content::read(snapshots, info, count, |from| it.load(from));
+        if extension.is_persistent() {
+            let skip = |from: &mut SnapshotReader| io::copy(from, &mut io::sink()).map(drop);
+            content::read(snapshots, info, count, skip)?;
+            self.clear(extension)?;
+            if let Err(error) = fill(&mut self.machine) {
+                // Recovery may go on to replay the log, which must not find a part of this state.
+                return self.clear(extension).and(Err(error));
+            }
+        } else {
+            let mut machine = extension.machine();
+            fill(&mut machine)?;
+            self.machine = machine;
+        }
+        self.meta = info.meta.clone();
+        extension.commit(self, true)
     }
 
     pub fn apply<E>(&mut self, extension: &E, entry: &Entry) -> io::Result<Output<M>>
@@ -200,9 +263,15 @@ impl<M: StateMachine> State<M> {
         assert_eq!(entry.index, self.meta.index.next());
         assert!(self.meta.term <= entry.term);
         let output = match Command::of(entry) {
-            Some(command) => Some(self.machine.apply(command)?),
-            None => extension.skip(&mut self.machine, entry).map(|()| None)?,
+            Some(command) => self.machine.apply(command).map(Some),
+            None => extension.skip(&mut self.machine, entry).map(|()| None),
         };
+        let output = output.map_err(|error| {
+            let index = entry.index;
+            io::Error::other(format!(
+                "the state machine failed to apply entry {index}: {error}"
+            ))
+        })?;
         (self.meta.index, self.meta.term) = (entry.index, entry.term);
         if let EntryPayload::Membership(membership) = &entry.payload {
             (self.meta.membership, self.meta.membership_index) = (membership.clone(), entry.index);

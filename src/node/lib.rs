@@ -1,6 +1,4 @@
-//! A Raft node for any state machine: its threads, transport, snapshots and repair.
-//!
-//! Implement [`StateMachine`], and open a [`Node`]. This crate's `README.md` is the guide.
+#![doc = include_str!("README.md")]
 
 use holdfast_consensus::{codec, raft, types};
 use holdfast_disk as disk;
@@ -17,13 +15,18 @@ pub mod context;
 pub mod directory;
 #[doc(hidden)]
 pub mod driver;
+#[doc(hidden)]
+pub mod envelope;
 mod error;
 #[doc(hidden)]
 pub mod events;
+mod exactly_once;
 #[doc(hidden)]
 pub mod extension;
 #[doc(hidden)]
 pub mod health;
+#[doc(hidden)]
+pub mod host;
 #[doc(hidden)]
 pub mod lifecycle;
 #[doc(hidden)]
@@ -36,6 +39,7 @@ pub mod membership;
 pub mod monitor;
 #[doc(hidden)]
 pub mod peers;
+mod persistent;
 #[doc(hidden)]
 pub mod plain;
 #[doc(hidden)]
@@ -62,8 +66,13 @@ pub mod transport;
 mod upkeep;
 
 pub use api::members::{JoinGrant, JoinRequest, Member, Suffrage};
-pub use api::node::{COMMAND_BYTES_MAX, Node};
-pub use api::options::{Options, TlsFiles};
+pub use api::node::Node;
+pub use api::options::Options;
+pub use api::proposals::COMMAND_BYTES_MAX;
+pub use api::status::{Role, Status};
+pub use api::tls::TlsFiles;
 pub use error::Error;
+pub use exactly_once::{RequestId, Sessions};
 pub use machine::{Command, StateMachine};
+pub use persistent::{Batch, Persistent};
 pub use snapshots::content::{SnapshotReader, SnapshotWriter};

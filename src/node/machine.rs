@@ -2,6 +2,7 @@
 
 use std::io;
 
+use crate::exactly_once::Sessions;
 use crate::snapshots::content::{SnapshotReader, SnapshotWriter};
 use crate::types::{Entry, EntryPayload};
 
@@ -16,9 +17,12 @@ pub trait StateMachine: Send + Sized + 'static {
     /// The result of a command, for the caller that proposed it.
     type Output: Send + 'static;
 
-    /// Applies a command. After a restart, the node applies those after its snapshot again.
+    /// Set this to `Some(Sessions::new(capacity))` for commands that take effect exactly once.
+    const SESSIONS: Option<Sessions<Self::Output>> = None;
+
+    /// Applies a command. After a restart, the node applies those again that the state lacks.
     ///
-    /// An error stops the node, and would stop every other node at the same command. Report an
+    /// An error or a panic stops the node, and every other node at the same command. Report an
     /// invalid command in the output instead.
     fn apply(&mut self, command: Command<'_>) -> io::Result<Self::Output>;
 
@@ -29,7 +33,7 @@ pub trait StateMachine: Send + Sized + 'static {
     /// Writes a snapshot, on a background thread. An error of the state machine itself stops the node.
     fn save(view: &Self::View, to: &mut SnapshotWriter<'_>) -> io::Result<()>;
 
-    /// Fills a new state machine with all that `save` wrote on this node or another.
+    /// Fills an empty state machine with all that `save` wrote on this node or another.
     fn load(&mut self, from: &mut SnapshotReader<'_>) -> io::Result<()>;
 
     /// A hash of the state. Replicas compare theirs every 256 entries, and one that differs from

@@ -27,17 +27,21 @@ impl<M: StateMachine, F: Fn() -> M + Send + Sync> Extension<M> for Plain<F> {
     }
 
     fn start(&self, session: &Arc<Session<M>>) -> Workers {
-        Workers {
-            policy: Box::new(Promoter {
-                peers: Arc::clone(&session.peers),
-                monitor: Arc::clone(&session.monitor),
-                full_disk: FullDisk::default(),
-                watched: BTreeMap::new(),
-                target: (LogIndex(0), Millis(0)),
-            }),
-            healer: None,
-            upkeep: Box::new(|| {}),
-        }
+        workers(session)
+    }
+}
+
+pub fn workers<M: StateMachine>(session: &Session<M>) -> Workers {
+    Workers {
+        policy: Box::new(Promoter {
+            peers: Arc::clone(&session.peers),
+            monitor: Arc::clone(&session.monitor),
+            full_disk: FullDisk::default(),
+            watched: BTreeMap::new(),
+            target: (LogIndex(0), Millis(0)),
+        }),
+        healer: None,
+        upkeep: Box::new(|| {}),
     }
 }
 

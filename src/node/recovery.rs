@@ -33,6 +33,8 @@ const KEPT_SEGMENTS: u64 = 8;
 pub struct Recovery {
     pub wal: Wal,
     pub recovered: Recovered,
+    /// The commit index in the log. The state may have applied more.
+    pub recorded_commit: LogIndex,
     /// The log ended in an unfinished write, which recovery truncated.
     pub was_torn: bool,
     /// The membership that an operator forces in place of the log's.
@@ -90,8 +92,8 @@ impl<'a, M: StateMachine> Loader<'a, M> {
         }
     }
 
-    /// Opens the log, and brings `state` up to the durable commit index. `state` is empty or what
-    /// this process has already applied. Returns `None` if there is no log.
+    /// Opens the log, and brings `state` up to the durable commit index. `state` is empty, or what
+    /// this node has already applied. Returns `None` if there is no log.
     pub fn recover(&self, state: &mut State<M>) -> Result<Option<Recovery>, NodeError> {
         let mut early = None;
         let Some((mut wal, opened)) = self.read_log(state, &mut early)? else {
@@ -114,6 +116,17 @@ impl<'a, M: StateMachine> Loader<'a, M> {
             // The commit index is never written ahead of its entries, so this is no torn write.
             return Err(NodeError::LostTail { last, commit });
         }
+        if self.extension.is_persistent()
+            && snapshot.as_ref() != Some(&state.meta)
+            && !contains(&entries, base, &state.meta)
+        {
+            return Err(NodeError::Load(format!(
+                "the state machine has applied entry {}, which the log does not have. Were its \
+                 files copied at another time than the log? Move them away, and the node builds the \
+                 state again",
+                state.meta.index
+            )));
+        }
         if !self.replay_over_damage(state, &entries, commit)?
             && (self.extension.fall_back(state, base.0)).map_err(NodeError::Load)?
         {
@@ -126,6 +139,7 @@ impl<'a, M: StateMachine> Loader<'a, M> {
         self.directory.contents().cluster = Some(cluster);
         Ok(Some(Recovery {
             wal,
+            recorded_commit: commit,
             was_torn,
             forced: None,
             recovered: Recovered {
@@ -192,7 +206,11 @@ impl<'a, M: StateMachine> Loader<'a, M> {
     /// Applies committed entries while the rest of the log is read: they stay committed, whatever
     /// follows. Returns how many of the oldest entries need not stay in memory.
     fn apply_early(&self, state: &mut State<M>, early: &mut Early, read: &Reading) -> usize {
-        if self.directory.check_owner(read.identity).is_err() || read.entries.is_empty() {
+        // Only the whole log shows whether a persistent state belongs to it.
+        if self.extension.is_persistent()
+            || self.directory.check_owner(read.identity).is_err()
+            || read.entries.is_empty()
+        {
             return 0;
         }
         let base = read.base.0;
@@ -206,7 +224,7 @@ impl<'a, M: StateMachine> Loader<'a, M> {
             // The final replay reports a gap and handles damage. After any other error the state
             // machine may have applied half of a command, and must not get that command again.
             if matches!(error, NodeError::Load(_)) && !self.extension.is_damaged(&state.machine) {
-                *state = State::empty(self.extension);
+                state.forget(self.extension);
                 *loaded = Err(error);
             }
         }
@@ -274,15 +292,13 @@ impl<'a, M: StateMachine> Loader<'a, M> {
         }
         (self.progress).begin(OpeningPhase::LoadingSnapshot, info.entries());
         let count = || self.progress.count();
-        match State::load(self.extension, self.snapshots, info, &count) {
-            Ok(loaded) => *state = loaded,
-            Err(error) => {
-                let cause = content::corruption(&error).ok_or(NodeError::Load(chain(&error)))?;
-                (self.snapshots.files.set_aside(info, cause)).map_err(NodeError::Snapshots)?;
-                return Ok(Err(chain(cause)));
-            }
-        }
-        Ok(Ok(()))
+        let Err(error) = state.load(self.extension, self.snapshots, info, &count) else {
+            return Ok(Ok(()));
+        };
+        let failure = || NodeError::Load(content::load_failure(info, &error));
+        let cause = content::corruption(&error).ok_or_else(failure)?;
+        (self.snapshots.files.set_aside(info, cause)).map_err(NodeError::Snapshots)?;
+        Ok(Err(chain(cause)))
     }
 
     /// As [`Self::replay`], but `false` if damage stops it early. The apply thread then waits at

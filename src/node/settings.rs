@@ -24,6 +24,8 @@ pub struct Settings {
     pub scrub_bytes_per_second: u64,
     /// The time before the first scrub, and between two.
     pub scrub_pause: Duration,
+    /// Off for an application that admits each command on the leader itself.
+    pub takes_forwarded: bool,
     pub advice: &'static Advice,
 }
 
@@ -38,6 +40,7 @@ impl Default for Settings {
             wal: WalOptions::default(),
             scrub_bytes_per_second: 4 << 20,
             scrub_pause: Duration::from_secs(3600),
+            takes_forwarded: false,
             advice: &ADVICE,
         }
     }

@@ -14,7 +14,7 @@ use crate::directory::identity::DirectoryIdentity;
 use crate::disk::Disk;
 use crate::driver::Tap;
 use crate::events::Events;
-use crate::extension::{Extension, Healer, Merging, Need, State};
+use crate::extension::{Extension, Healer, Merging, Need};
 use crate::lifecycle::opening::Owners;
 use crate::lock::Lock;
 use crate::machine::StateMachine;
@@ -159,10 +159,12 @@ impl<M: StateMachine> SteppedNode<M> {
     /// Also returns what the core starts from. The settings hold the core's id and seed.
     pub fn open(owners: Owners<M>, now: Millis) -> Result<(Self, Recovered), NodeError> {
         let (extension, progress) = (Arc::clone(&owners.extension), OpeningBoard::default());
-        let mut state = State::empty(&*extension);
+        let mut state = owners.first_state()?;
         let recovery = owners.loader(&progress).recover(&mut state)?;
         let recovery = recovery.ok_or(NodeError::Load("the directory holds no log".into()))?;
-        let (recovered, was_torn) = (recovery.recovered.clone(), recovery.was_torn);
+        let (mut recovered, was_torn) = (recovery.recovered.clone(), recovery.was_torn);
+        // The checkers compare this with what was durable.
+        recovered.hard_state.commit_index = recovery.recorded_commit;
         let (context, (events, queue)) = (owners.into_context(&state), Events::new());
         let port = Port::new(&context, &events);
         let session = Arc::new(Session {
@@ -332,7 +334,7 @@ pub struct SteppedRepair<M: StateMachine> {
 impl<M: StateMachine> SteppedRepair<M> {
     pub fn open(owners: Owners<M>) -> Result<Self, NodeError> {
         let (extension, progress) = (Arc::clone(&owners.extension), OpeningBoard::default());
-        let mut state = State::empty(&*extension);
+        let mut state = owners.first_state()?;
         let diagnosis = Diagnosis::of(&owners.loader(&progress), &mut state)?;
         let (context, (events, queue)) = (owners.into_context(&state), Events::new());
         let (port, (index, members)) = (Port::new(&context, &events), &diagnosis.members);

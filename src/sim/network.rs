@@ -24,6 +24,7 @@ fn wire_bytes(message: &PeerMessage) -> u64 {
         }
         PeerMessage::Raft(_) | PeerMessage::Health(_) => 0,
         PeerMessage::Repair(message) => message.size(),
+        PeerMessage::Forward(message) => message.size(),
         PeerMessage::Application(payload) => payload.len(),
     };
     payload as u64 + 20
@@ -256,7 +257,11 @@ impl<A: Application> World<A> {
         for (at, beat) in beats {
             self.agenda.add(at, packet(PeerMessage::Raft(beat)));
         }
-        if let Some(again) = travel.again {
+        // The real transport sends nothing twice. Raft does not rely on that, but forwarding does.
+        if let Some(again) = travel
+            .again
+            .filter(|_| !matches!(message, PeerMessage::Forward(_)))
+        {
             self.agenda.add(again, packet(message.clone()));
             self.coverage.hit(Mark::DoubledMessage);
         }

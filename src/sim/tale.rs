@@ -147,6 +147,7 @@ pub(super) fn letter(letter: &PeerMessage) -> String {
         PeerMessage::Repair(RepairMessage::AskSnapshot) => "a snapshot, please".to_owned(),
         PeerMessage::Application(payload) => format!("{} bytes about tables", payload.len()),
         PeerMessage::Health(health) => format!("{health:?}"),
+        PeerMessage::Forward(forwarded) => format!("{forwarded:?}"),
     }
 }
 

@@ -22,8 +22,9 @@ const LIBRARY: [&str; 7] = [
 
 /// The features that the library may turn on, besides a crate's defaults. Each only adds items,
 /// except for rustls' `aws_lc_rs`: rustls exports that provider under no other condition.
-const ALLOWED: [(&str, &[&str]); 12] = [
+const ALLOWED: [(&str, &[&str]); 13] = [
     ("aws-lc-rs", &["alloc", "aws-lc-sys"]),
+    ("bincode", &["serde"]),
     ("chrono", &["std"]),
     ("futures-util", &["std"]),
     ("rustix", &["fs", "time"]),

@@ -172,6 +172,7 @@ impl Extension<StoreMachine> for StoreExtension {
             wants_incremental: is_incremental || self.tables.are_wanted(store.content_bytes()),
             generation: store.restore_epoch(),
             compared_at: markers.compared_at,
+            is_batch_full: false,
         }
     }
 

@@ -122,6 +122,7 @@ impl NodeOptions {
             wal: self.wal,
             scrub_bytes_per_second: self.scrub.bytes_per_second,
             scrub_pause: self.scrub.pause,
+            takes_forwarded: false,
             advice: &ADVICE,
         }
     }

@@ -222,6 +222,13 @@ impl Raft {
         }
     }
 
+    /// The leader of its term, and the end of its log. This is cheaper than [`Self::status`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn leader_and_last_index(&self) -> (Option<NodeId>, LogIndex) {
+        (self.leader, self.log.last().index)
+    }
+
     fn handle(&mut self, input: Input) {
         match input {
             Input::Tick => self.tick(),

@@ -3,3 +3,6 @@
 pub mod members;
 pub mod node;
 pub mod options;
+pub mod proposals;
+pub mod status;
+pub mod tls;

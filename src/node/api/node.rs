@@ -1,36 +1,44 @@
 //! A node, as an application holds it.
 
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::{oneshot, watch};
+use tokio::time::timeout;
 
 use super::members::{JoinGrant, JoinRequest, Member, Suffrage};
 use super::options::{Options, check, check_member};
+use super::status::{self, Role, Status};
+use super::tls::Reloader;
 use crate::directory::identity::node_number;
 use crate::directory::{self, Directory, renaming};
 use crate::disk::{Disk, RealDisk};
 use crate::error::Error;
-use crate::extension::Extension;
+use crate::host::hosting::Hosting;
+use crate::host::machine::Host;
+use crate::host::pace::Pace;
 use crate::lifecycle::opening::Owners;
 use crate::lifecycle::{Grant, Lifecycle};
 use crate::machine::StateMachine;
 use crate::monitor::Monitor;
 use crate::peers::network::Endpoint;
-use crate::plain::Plain;
+use crate::persistent::Persistent;
 use crate::requests::members::Members;
 use crate::snapshots::Snapshots;
 use crate::types::{self, ClusterId, Incarnation, LogIndex};
 
-/// The largest command that [`Node::propose`] accepts.
-pub const COMMAND_BYTES_MAX: usize = 8 << 20;
 const GRANTED_MEMBERS_MAX: usize = 1024;
 
 /// A member of a Raft cluster, with its log, its snapshots and its connections. Share it in an
 /// [`Arc`]. Its methods need a tokio runtime, and a caller may cancel any of them.
 pub struct Node<M: StateMachine> {
-    lifecycle: Arc<Lifecycle<M>>,
+    pub(super) lifecycle: Arc<Lifecycle<Host<M>>>,
+    pub(super) pace: Arc<Pace>,
     endpoint: Endpoint,
     has_failed: watch::Sender<bool>,
+    is_stopped: AtomicBool,
 }
 
 impl<M: StateMachine> Node<M> {
@@ -42,10 +50,32 @@ impl<M: StateMachine> Node<M> {
         options: Options,
         new: impl Fn() -> M + Send + Sync + 'static,
     ) -> Result<Self, Error> {
+        Self::open_hosted(options, Hosting::in_memory(new)).await
+    }
+
+    /// As [`Self::open`], for a state machine that keeps its state on disk.
+    ///
+    /// The node calls `open` once, with a folder inside its locked data directory, and drops the
+    /// machine when it stops. The machine must be empty at first. It gets only the commands that it
+    /// lacks, and if its files are removed, the node builds them again from its snapshot and log.
+    ///
+    /// A stopped node keeps its last view. If that holds your database open, drop the node before
+    /// you open the directory again.
+    pub async fn open_persistent(
+        options: Options,
+        open: impl FnOnce(&Path) -> io::Result<M> + Send + 'static,
+    ) -> Result<Self, Error>
+    where
+        M: Persistent,
+    {
+        Self::open_hosted(options, Hosting::persistent(open)).await
+    }
+
+    async fn open_hosted(options: Options, hosting: Hosting<M>) -> Result<Self, Error> {
         detached(async move {
-            let node =
-                tokio::task::spawn_blocking(move || Self::load(&options, Arc::new(Plain(new))));
-            let node = node.await.map_err(Error::failed)??;
+            let node = tokio::task::spawn_blocking(move || Self::load(&options, hosting));
+            let (node, reloader) = node.await.map_err(Error::failed)??;
+            tokio::spawn(reloader.run(Arc::downgrade(&node.lifecycle)));
             if node.is_member()
                 && let Err(error) = start(&node.lifecycle, node.endpoint.clone()).await
             {
@@ -57,8 +87,11 @@ impl<M: StateMachine> Node<M> {
         .await
     }
 
-    fn load(options: &Options, extension: Arc<dyn Extension<M>>) -> Result<Self, Error> {
-        let (settings, endpoint) = (options.settings()?, options.endpoint()?);
+    fn load(options: &Options, hosting: Hosting<M>) -> Result<(Self, Reloader), Error> {
+        let pace = Arc::default();
+        let (settings, listen) = (options.settings()?, options.listen()?);
+        let reloader = Reloader::new(&options.tls, &options.address)?;
+        let endpoint = options.endpoint(listen, &reloader.credentials);
         let (disk, path): (Arc<dyn Disk>, _) = (Arc::new(RealDisk::new()), &options.directory);
         let lock = directory::lock(&*disk, path).map_err(Error::refused)?;
         let identity = renaming::open_identity(&*disk, path, &options.name);
@@ -72,7 +105,7 @@ impl<M: StateMachine> Node<M> {
             settings,
             directory,
             monitor,
-            extension,
+            extension: Arc::new(hosting.paced(&pace)),
         };
         let opened = (owners.open(&options.name, &Default::default())).map_err(Error::failed)?;
         let it = &opened.context.directory;
@@ -80,11 +113,17 @@ impl<M: StateMachine> Node<M> {
         if it.contents().cluster.is_none() && LogIndex(0) < it.identity.member_since {
             return Err(Error::failed(it.unrepairable("its log is missing")));
         }
-        Ok(Self {
-            lifecycle: Lifecycle::new(opened, lock),
-            endpoint,
-            has_failed,
-        })
+        let lifecycle = Lifecycle::new(opened, lock);
+        Ok((
+            Self {
+                lifecycle,
+                pace,
+                endpoint,
+                has_failed,
+                is_stopped: AtomicBool::new(false),
+            },
+            reloader,
+        ))
     }
 
     /// Whether this data directory has bootstrapped or joined a cluster.
@@ -191,52 +230,46 @@ impl<M: StateMachine> Node<M> {
         known == Some(ClusterId(cluster)) && self.is_member()
     }
 
-    /// Replicates a command, on the leader. Returns once a majority has it on disk and this node
-    /// has applied it, or with [`Error::OutcomeUnknown`] after 10 s. A leader whose disk is nearly
-    /// full refuses all commands, and hands over to a voter that has space. One whose state machine
-    /// is stuck hands over too, and returns [`Error::Busy`] if no voter can take over.
-    pub async fn propose(&self, command: impl Into<Arc<[u8]>>) -> Result<M::Output, Error> {
-        let (command, client) = (command.into(), &self.lifecycle.client);
-        check("command length", command.len(), 0..=COMMAND_BYTES_MAX)?;
-        let space = &client.context.directory.space;
-        if space.is_low() && client.leading().is_ok() {
-            space.note_refusal();
-            let reason = "the leader's disk is nearly full: free some space or enlarge it";
-            return Err(Error::Unavailable(reason.into()));
-        }
-        client.propose(None, command).await
-    }
-
     /// A linearizable read, on any member: the view includes every command that any node had
     /// applied before this call. It needs a quorum, and waits for one for 5 s.
     pub async fn read(&self) -> Result<Arc<M::View>, Error> {
-        Ok(Arc::clone(&self.lifecycle.client.read().await?.view))
+        Ok(Arc::clone(&self.lifecycle.client.read().await?.view.view))
     }
 
-    /// What this node has applied. It needs no quorum, and may be arbitrarily old. It is empty while
-    /// the node replaces a state that has diverged.
+    /// What this node has applied. It needs no quorum, and may be arbitrarily old. While the node
+    /// replaces a state that has diverged, the view is empty, or for a [`Persistent`] machine still that state.
     pub fn read_stale(&self) -> Arc<M::View> {
-        self.lifecycle.trusted_view()
+        Arc::clone(&self.lifecycle.trusted_view().view)
     }
 
     /// The members by name, according to this node's log.
     pub fn members(&self) -> Vec<Member> {
         let (status, _) = self.lifecycle.context().monitor.status.newest();
-        let running = self.lifecycle.client.running().ok();
-        let hello = |id, it| running.as_ref()?.session.peers.hello_of(id, it);
-        let mut members =
-            Vec::from_iter(status.membership.members.iter().map(|(&id, it)| Member {
-                name: it.name.clone(),
-                address: it.address.clone(),
-                api_address: hello(id, it).map(|hello| hello.api_address.clone()),
-                suffrage: match status.membership.is_voter(id) {
-                    true => Suffrage::Voter,
-                    false => Suffrage::NonVoter,
-                },
-                is_leader: status.leader == Some(id),
-            }));
-        members.sort_by(|a, b| a.name.cmp(&b.name));
-        members
+        status::members(&self.lifecycle.client, &status)
+    }
+
+    /// Subscribes to this node's status. The receiver has the current one at once. It gets a change
+    /// of leadership promptly, and other changes within about 100 ms. It closes after the node is dropped.
+    pub fn status(&self) -> watch::Receiver<Status> {
+        let (node, client) = (Arc::downgrade(&self.lifecycle), &self.lifecycle.client);
+        let mut leadership = client.context.monitor.leadership.subscribe();
+        let (sender, receiver) = watch::channel(Status::of(client));
+        tokio::spawn(async move {
+            while !sender.is_closed() {
+                let _ = timeout(status::INTERVAL, leadership.changed()).await;
+                let Some(next) = node.upgrade().map(|it| Status::of(&it.client)) else {
+                    return sender.send_modify(|it| it.role = Role::Stopped);
+                };
+                sender.send_if_modified(|it| std::mem::replace(it, next) != *it);
+            }
+        });
+        receiver
+    }
+
+    /// Takes a snapshot of all that this node has applied, unless it has one, and returns its index
+    /// once it is durable. Commands go on meanwhile.
+    pub async fn snapshot(&self) -> Result<u64, Error> {
+        self.lifecycle.client.snapshot().await.map(|index| index.0)
     }
 
     /// The leader, if this node knows one.
@@ -259,7 +292,8 @@ impl<M: StateMachine> Node<M> {
         Members(&self.lifecycle.client).remove(name, false).await
     }
 
-    /// Hands leadership to a voter, or with `None` to the most advanced one, on the leader.
+    /// Hands leadership to a voter, or with `None` to the most advanced one, on the leader. It
+    /// succeeds only once that voter leads.
     pub async fn transfer_leadership(&self, name: Option<&str>) -> Result<(), Error> {
         Members(&self.lifecycle.client).transfer(name).await
     }
@@ -282,6 +316,7 @@ impl<M: StateMachine> Node<M> {
     /// progress for 10 s, this returns, and the directory stays locked until they do.
     pub async fn stop(&self) {
         let _ = self.close().await;
+        self.is_stopped.store(true, Ordering::Relaxed);
     }
 
     /// Uses a thread of its own, because the caller's runtime may be shutting down.
@@ -302,7 +337,10 @@ impl<M: StateMachine> Node<M> {
 
 impl<M: StateMachine> Drop for Node<M> {
     fn drop(&mut self) {
-        self.close();
+        // A stopped node drops its last view right here, which may close a database.
+        if !*self.is_stopped.get_mut() {
+            self.close();
+        }
     }
 }
 

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::tls::TlsFiles;
 use crate::error::Error;
 use crate::peers::network::{Advertised, Endpoint};
 use crate::settings::{Settings, raft_config};
@@ -13,22 +14,6 @@ use crate::types::Millis;
 
 /// The longest name or address. Handshakes and memberships have size limits.
 const TEXT_BYTES_MAX: usize = 255;
-
-/// PEM files for mutual TLS between the members. Every holder of a certificate from this CA is
-/// trusted as a peer, so use the CA for one cluster only.
-#[derive(Clone, Debug)]
-pub struct TlsFiles([PathBuf; 3]);
-
-impl TlsFiles {
-    /// The certificate must name the host of [`Options::address`].
-    pub fn new(
-        ca: impl Into<PathBuf>,
-        certificate: impl Into<PathBuf>,
-        key: impl Into<PathBuf>,
-    ) -> Self {
-        Self([ca.into(), certificate.into(), key.into()])
-    }
-}
 
 /// The settings of a node.
 #[derive(Clone, Debug)]
@@ -40,7 +25,7 @@ pub struct Options {
     pub directory: PathBuf,
     /// Where peers connect to this node, `host:port`.
     pub address: String,
-    /// The node reads them once, when it opens.
+    /// The node reads them when it opens, and again within seconds of a change.
     pub tls: TlsFiles,
     /// Where the node listens for peers. The default is what `address` resolves to.
     pub listen: Option<SocketAddr>,
@@ -84,12 +69,13 @@ impl Options {
             raft,
             snapshot_entries: self.snapshot_entries,
             snapshot_bytes: self.snapshot_bytes,
+            takes_forwarded: true,
             ..Settings::default()
         })
     }
 
-    /// Reads the TLS files, and resolves the address. Blocks.
-    pub(super) fn endpoint(&self) -> Result<Endpoint, Error> {
+    /// Checks the name and the addresses, and returns where to listen. Blocks.
+    pub(super) fn listen(&self) -> Result<SocketAddr, Error> {
         check_member(&self.name, &self.address)?;
         check(
             "length of api_address",
@@ -98,26 +84,22 @@ impl Options {
         )?;
         let listen = (self.listen).or_else(|| self.address.to_socket_addrs().ok()?.next());
         let unresolved = format!("failed to resolve {}: set `listen`", self.address);
-        let [ca, certificate, key] = &self.tls.0;
-        let tls = Credentials::from_pem_files(ca, certificate, key).map_err(Error::refused)?;
-        (tls.verify_own(&self.address)).map_err(|error| {
-            Error::Refused(format!(
-                "peers would refuse {}: {error}",
-                certificate.display()
-            ))
-        })?;
-        Ok(Endpoint {
-            listen: listen.ok_or(Error::Refused(unresolved))?,
+        listen.ok_or(Error::Refused(unresolved))
+    }
+
+    pub(super) fn endpoint(&self, listen: SocketAddr, credentials: &Arc<Credentials>) -> Endpoint {
+        Endpoint {
+            listen,
             advertised: Advertised {
                 cluster_address: self.address.clone(),
                 api_address: self.api_address.clone(),
                 version: env!("CARGO_PKG_VERSION").to_owned(),
                 fork: 0,
             },
-            credentials: Arc::new(tls),
+            credentials: Arc::clone(credentials),
             services: Arc::new(()),
             snapshot_bytes_per_second: None,
-        })
+        }
     }
 }
 

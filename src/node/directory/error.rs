@@ -46,7 +46,7 @@ pub enum NodeError {
     #[error("failed to open snapshots")]
     Snapshots(#[source] SnapshotError),
     /// The state could not be loaded.
-    #[error("failed to load snapshot: {0}")]
+    #[error("failed to recover the state: {0}")]
     Load(String),
     /// The log lacks entries that no snapshot covers.
     #[error(

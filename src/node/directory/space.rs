@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 
+use crate::error::Error;
+
 /// The last measurement of the disk, and what writes have used since.
 pub struct Space {
     /// The length of the longest WAL segment.
@@ -145,6 +147,12 @@ impl Space {
     /// Notes that a write was refused because this node's disk, or other voters', is short.
     pub fn note_refusal(&self) {
         self.has_refused.store(true, Relaxed);
+    }
+
+    /// Notes that a leader refuses a command, and returns the error.
+    pub fn refuse(&self) -> Error {
+        self.note_refusal();
+        Error::Unavailable("the leader's disk is nearly full: free some space or enlarge it".into())
     }
 
     /// Whether a write was refused since the last call.

@@ -134,10 +134,13 @@ impl<M: StateMachine> Lifecycle<M> {
         &self.client.context
     }
 
-    /// What this node has applied, or an empty state while that is known to be wrong.
+    /// What this node has applied, or an empty state while that is known to be wrong. A persistent
+    /// machine cannot show an empty state beside its own.
     pub fn trusted_view(&self) -> Arc<M::View> {
         match self.context().directory.verdict.doubt() {
-            Some(Doubt::Outvoted) => Arc::new(self.extension.machine().view()),
+            Some(Doubt::Outvoted) if !self.extension.is_persistent() => {
+                Arc::new(self.extension.machine().view())
+            }
             _ => self.context().board.view(),
         }
     }
@@ -374,7 +377,13 @@ impl<M: StateMachine> Lifecycle<M> {
                 // The node still stands by what it has acknowledged.
                 let (salvage, covered) = (diagnosis.repair.salvage(), diagnosis.repair.snapshot());
                 let (term, index) = (salvage.hard_state().term, salvage.last().0.max(covered.0));
-                (DurableEnd { term, index }, Some(state.meta.index))
+                // A persistent state may be beyond the lost entries, which a snapshot must still cover.
+                let applied = if self.extension.is_persistent() {
+                    covered.0
+                } else {
+                    state.meta.index
+                };
+                (DurableEnd { term, index }, Some(applied))
             }
         };
         // Even the first handshake reports how far the log reaches.

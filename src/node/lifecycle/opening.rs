@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use holdfast_formats::error::chain;
 
-use crate::board::Board;
+use crate::board::{Board, Published};
 use crate::context::Context;
 use crate::directory::error::{NodeError, is_corruption};
 use crate::directory::{Directory, renaming, survivors};
@@ -17,6 +17,7 @@ use crate::recovery::{Loader, Recovery};
 use crate::repair::diagnosis::Diagnosis;
 use crate::settings::Settings;
 use crate::snapshots::Snapshots;
+use crate::types::LogIndex;
 
 /// The owners that a node is built from.
 pub struct Owners<M: StateMachine> {
@@ -53,14 +54,23 @@ impl<M: StateMachine> Owners<M> {
         }
     }
 
+    /// The state that recovery begins with.
+    pub fn first_state(&self) -> Result<State<M>, NodeError> {
+        (self.extension.open(&self.directory)).map_err(|it| NodeError::Load(it.to_string()))
+    }
+
     /// Publishes `state` as the first view.
     pub fn into_context(self, state: &State<M>) -> Arc<Context<M>> {
+        self.publish(state.capture())
+    }
+
+    fn publish(self, first: Published<M>) -> Arc<Context<M>> {
         Arc::new(Context {
             settings: self.settings,
             directory: self.directory,
             monitor: self.monitor,
             snapshots: self.snapshots,
-            board: Board::new(state.capture()),
+            board: Board::new(first),
         })
     }
 
@@ -68,14 +78,18 @@ impl<M: StateMachine> Owners<M> {
     /// node. A log that peers may be able to repair is no error.
     pub fn open(mut self, name: &str, progress: &OpeningBoard) -> Result<Opened<M>, NodeError> {
         let extension = Arc::clone(&self.extension);
-        let mut state = State::empty(&*extension);
+        let mut state = self.first_state()?;
         let (recovery, damaged) = match read(&self.loader(progress), &mut state)? {
+            Log::Missing if LogIndex(0) < state.meta.index => {
+                return Err(self.directory.unrepairable("its log is missing"));
+            }
             Log::Missing => (None, None),
             Log::Valid(recovery) => (Some(*recovery), None),
             Log::Corrupt(diagnosis) => {
                 // The start reads the directory again. Until then, this state serves local reads.
-                let certain = std::mem::replace(&mut state, State::empty(&*extension));
-                (None, Some(diagnosis.remnant.unwrap_or(certain)))
+                let view = diagnosis.remnant.as_ref().unwrap_or(&state).capture();
+                state.forget(&*extension);
+                (None, Some(view))
             }
         };
         let (it, log) = (&mut self.directory, recovery.as_ref());
@@ -91,7 +105,7 @@ impl<M: StateMachine> Owners<M> {
             self.monitor.leadership.send_modify(|it| it.removed = true);
         }
         Ok(Opened {
-            context: self.into_context(damaged.as_ref().unwrap_or(&state)),
+            context: self.publish(damaged.unwrap_or_else(|| state.capture())),
             extension,
             state,
             recovery,

@@ -161,7 +161,7 @@ pub(super) fn replace_state<M: StateMachine>(
     let is_replaced =
         (context.snapshots).replace_all(least, &folder, &|it| extension.before_install(it))?;
     if is_replaced {
-        *state = State::empty(extension);
+        state.clear(extension).map_err(|it| chain(&it))?;
         tracing::warn!(old_files = %folder.display(), "replaced this node's state with another member's");
     }
     Ok(is_replaced)

@@ -25,10 +25,10 @@ impl Failure {
         }
     }
 
-    /// Latches a storage failure, and returns it as an error.
+    /// Latches a failure of the disk or the state machine, and returns it as an error.
     pub fn report(&self, reason: &str) -> Error {
         if self.first.set((reason.to_owned(), false)).is_ok() {
-            tracing::error!(reason, "storage failed; stopping the node");
+            tracing::error!(reason, "stopping the node after a failure");
             (self.on_failure)(reason);
         }
         Error::Failed(reason.to_owned())

@@ -11,11 +11,13 @@ use tokio::task::spawn_blocking;
 use super::contacts::Peers;
 use super::handler::PeerHandler;
 use super::roster::{GRACE, Roster};
+use crate::envelope::would_misread;
 use crate::events::Event;
 use crate::health::report::HealthMessage;
 use crate::lock::Lock;
 use crate::machine::StateMachine;
 use crate::raft::Input;
+use crate::raft::message::Message;
 use crate::snapshot::SnapshotInfo;
 use crate::snapshots::Snapshots;
 use crate::snapshots::transfer::Outgoing;
@@ -35,6 +37,8 @@ pub(super) struct Connected<M: StateMachine> {
     pub member_since: LogIndex,
     /// The peers that a snapshot is being prepared for or sent to.
     pub streams: Arc<Mutex<BTreeSet<NodeId>>>,
+    /// The peers that the log has named as too old for its entries.
+    pub withheld: Mutex<BTreeSet<NodeId>>,
 }
 
 impl<M: StateMachine> Connected<M> {
@@ -67,6 +71,20 @@ impl<M: StateMachine> Connected<M> {
 
 impl<M: StateMachine> Peers for Connected<M> {
     fn send(&self, to: NodeId, message: PeerMessage) {
+        // Such a member then lags until it is upgraded, instead of diverging.
+        if let PeerMessage::Raft(Message::AppendEntries { entries, .. }) = &message
+            && would_misread(entries, || Some(self.hello(to)?.version.clone()))
+        {
+            if let Some(hello) = self.hello(to)
+                && self.withheld.locked().insert(to)
+            {
+                tracing::warn!(
+                    peer = hello.name,
+                    "a member runs a release without sessions, and gets no entries until it is upgraded"
+                );
+            }
+            return;
+        }
         self.transport.send(to, message);
     }
 
@@ -137,6 +155,10 @@ impl<M: StateMachine> Peers for Connected<M> {
                 self.change_roster(|it| it.committed.clone_from(&committed.members));
             }
         }
+    }
+
+    fn is_unreachable(&self, id: NodeId) -> bool {
+        self.transport.unreachable_for(id).is_some()
     }
 
     fn has_space(&self, id: NodeId) -> bool {

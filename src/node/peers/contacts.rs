@@ -26,6 +26,11 @@ pub trait Peers: Send + Sync {
     /// Takes the newest committed membership.
     fn set_committed(&self, _index: LogIndex, _membership: &Arc<Membership>) {}
 
+    /// Whether the connection to a peer is known to be down.
+    fn is_unreachable(&self, _id: NodeId) -> bool {
+        false
+    }
+
     /// Whether the disk of a node, which may be this one, is known to have space.
     fn has_space(&self, _id: NodeId) -> bool {
         true

@@ -103,6 +103,7 @@ impl Network {
                 roster: Arc::default(),
                 member_since,
                 streams: Arc::default(),
+                withheld: Mutex::default(),
             }),
             transport,
             endpoint,

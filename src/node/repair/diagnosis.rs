@@ -118,7 +118,8 @@ fn apply_certain<M: StateMachine>(
     snapshot: Position,
     state: &mut State<M>,
 ) {
-    let continues = salvage.continues(snapshot);
+    // Only the repaired log shows whether a persistent state belongs to it.
+    let continues = salvage.continues(snapshot) && !extension.is_persistent();
     while continues
         && state.meta.index < salvage.hard_state().commit_index
         && let Some(entry) = salvage.entry(state.meta.index.next())
@@ -126,7 +127,7 @@ fn apply_certain<M: StateMachine>(
         if (extension.replay(state, std::slice::from_ref(entry), &|| {})).is_err() {
             // The state machine may have applied half of the command.
             if !extension.is_damaged(&state.machine) {
-                *state = State::empty(extension);
+                state.forget(extension);
             }
             return;
         }

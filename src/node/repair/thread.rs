@@ -111,7 +111,7 @@ impl<M: StateMachine> RepairThread<M> {
             PeerMessage::Repair(RepairMessage::AskSnapshot) => {
                 self.peers.stream_snapshot(from, LogIndex(0));
             }
-            PeerMessage::Health(_) => {}
+            PeerMessage::Health(_) | PeerMessage::Forward(_) => {}
             PeerMessage::Repair(message) => {
                 let outbox = self.repair.handle(from, message);
                 self.send_and_report(outbox);

@@ -1,6 +1,6 @@
 //! Reads and proposals.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -25,6 +25,7 @@ const READERS_MAX: usize = 16_384;
 /// Long enough for an election.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_RETRY_PAUSE: Duration = Duration::from_millis(50);
+const SNAPSHOT_POLL: Duration = Duration::from_millis(10);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a waiting caller looks whether this node has fallen sick.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(250);
@@ -99,12 +100,7 @@ impl<M: StateMachine> Client<M> {
         if defers() {
             return Err(Error::NotLeader);
         }
-        if self.context.directory.verdict.doubt() == Some(Doubt::Outvoted) {
-            return Err(self
-                .running()
-                .err()
-                .unwrap_or(Error::Unavailable(OUTVOTED.into())));
-        }
+        self.check_trusted()?;
         let _permit = self.readers.try_acquire().map_err(|_| Error::Busy)?;
         let now = Instant::now();
         let deadline = now + READ_TIMEOUT;
@@ -169,6 +165,77 @@ impl<M: StateMachine> Client<M> {
         let _outstanding = running.writes.submit(Event::Propose(proposal));
         drop(running);
         self.await_outcome(outcome).await
+    }
+
+    /// As [`Self::propose`], but a follower forwards the command. It waits for an election.
+    pub async fn submit(&self, command: Arc<[u8]>) -> Result<M::Output, Error> {
+        let deadline = Instant::now() + READ_TIMEOUT;
+        loop {
+            self.check_trusted()?;
+            self.check_space()?;
+            // The output comes from this node's state machine, which would not get that far in time.
+            if self.context.monitor.health.defers_reads() || self.context.snapshots.is_arriving() {
+                return Err(Error::Unavailable(
+                    "this node is behind or sick: use another member".into(),
+                ));
+            }
+            let (running, payload) = (self.running()?, EntryPayload::Command(Arc::clone(&command)));
+            let (mut proposal, outcome) = running.session.events.proposal(None, payload)?;
+            proposal.may_forward = true;
+            let outstanding = running.writes.submit(Event::Propose(proposal));
+            drop(running);
+            match self.await_outcome(outcome).await {
+                // The command is certainly in no committed entry.
+                Err(Error::NotLeader) if Instant::now() + READ_RETRY_PAUSE <= deadline => {}
+                Err(Error::NotLeader) => {
+                    return Err(Error::Unavailable("no leader is reachable".into()));
+                }
+                result => return result,
+            }
+            drop(outstanding);
+            sleep(READ_RETRY_PAUSE).await;
+        }
+    }
+
+    /// Waits for a durable snapshot of all that is applied, and returns its index.
+    pub async fn snapshot(&self) -> Result<LogIndex, Error> {
+        let (snapshots, wanted) = (&self.context.snapshots, self.context.board.applied());
+        let (aborted_before, mut asked) = (snapshots.aborted().0, Weak::new());
+        loop {
+            self.check_trusted()?;
+            let (running, newest) = (self.running()?, snapshots.newest_index());
+            if wanted <= newest {
+                return Ok(newest);
+            }
+            let (count, reason) = snapshots.aborted();
+            if aborted_before < count {
+                return Err(Error::Unavailable(format!(
+                    "failed to write the snapshot: {reason}"
+                )));
+            }
+            // A restart of Raft forgets the request.
+            if !std::mem::replace(&mut asked, Arc::downgrade(&running)).ptr_eq(&asked) {
+                running.session.events.send(Event::TakeSnapshot);
+            }
+            drop(running);
+            sleep(SNAPSHOT_POLL).await;
+        }
+    }
+
+    /// Refuses a command on a leader whose disk is nearly full.
+    pub fn check_space(&self) -> Result<(), Error> {
+        let space = &self.context.directory.space;
+        match space.is_low() && self.leading().is_ok() {
+            true => Err(space.refuse()),
+            false => Ok(()),
+        }
+    }
+
+    fn check_trusted(&self) -> Result<(), Error> {
+        match self.context.directory.verdict.doubt() {
+            Some(Doubt::Outvoted) => self.running().and(Err(Error::Unavailable(OUTVOTED.into()))),
+            _ => Ok(()),
+        }
     }
 
     /// As [`Self::propose`], but returns `Busy` unless the entry can directly follow `index`.

@@ -5,6 +5,8 @@
 
 use std::io::{self, Read, Write};
 
+use holdfast_formats::error::chain;
+
 use super::files::Snapshots;
 use crate::snapshot::format::UNCOUNTED;
 use crate::snapshot::{self, SnapshotError, SnapshotInfo};
@@ -13,6 +15,8 @@ use crate::types::{ClusterId, Pair, Record, SnapshotMeta, StateHeader};
 const CHUNK_BYTES: usize = 256 << 10;
 /// Marks a file that holds a stream. A state machine with its own records has a lower version.
 const STREAM_VERSION: u16 = 0x8001;
+/// The stream starts with the client sessions. An older release refuses it.
+const SESSIONS_VERSION: u16 = 0x8002;
 
 /// Where a snapshot goes.
 pub struct Target<'a> {
@@ -36,6 +40,7 @@ struct FileSink<'a> {
     file: Option<snapshot::SnapshotWriter>,
     chunk: Vec<u8>,
     chunk_count: u64,
+    version: u16,
     /// The state machine has written its own records.
     is_finished: bool,
     /// The stream lacks a chunk, even if the state machine ignores the error.
@@ -57,6 +62,7 @@ pub fn write(
         file: None,
         chunk: Vec::new(),
         chunk_count: 0,
+        version: STREAM_VERSION,
         is_finished: false,
         has_failed: false,
     })));
@@ -73,6 +79,14 @@ pub fn write(
     }
     let file = sink.file.expect("the first chunk has created it");
     file.finish().map(drop).map_err(io::Error::other)
+}
+
+/// Must precede the first write.
+pub fn announce_sessions(to: &mut SnapshotWriter) {
+    if let Sink::File(to) = &mut to.0 {
+        assert!(to.file.is_none());
+        to.version = SESSIONS_VERSION;
+    }
 }
 
 /// Writes the whole file from `records`, in place of a stream.
@@ -126,7 +140,7 @@ impl FileSink<'_> {
         let file = match &mut self.file {
             Some(file) => file,
             none => none.insert(self.target.create(StateHeader {
-                state_machine_version: STREAM_VERSION,
+                state_machine_version: self.version,
                 entry_count,
                 ..StateHeader::default()
             })?),
@@ -194,8 +208,7 @@ pub fn read(
         error: None,
     })));
     let mut loaded = load(&mut from);
-    let is_stream = info.state.state_machine_version == STREAM_VERSION;
-    if loaded.is_ok() && is_stream && matches!(from.read(&mut [0]), Ok(1)) {
+    if loaded.is_ok() && is_stream(info) && matches!(from.read(&mut [0]), Ok(1)) {
         loaded = Err(io::Error::other("the state machine left bytes unread"));
     }
     let Source::File(from) = from.0 else {
@@ -215,6 +228,24 @@ pub fn source<'a>(
         Source::File(from) => Ok((from.info, from.count)),
         Source::Memory(_) => Err(io::Error::other("records need a snapshot file")),
     }
+}
+
+/// Whether the stream starts with the client sessions.
+pub fn has_sessions(from: &SnapshotReader) -> bool {
+    source(from).is_ok_and(|(info, _)| info.state.state_machine_version == SESSIONS_VERSION)
+}
+
+/// Describes an error of [`read`].
+pub fn load_failure(info: &SnapshotInfo, error: &io::Error) -> String {
+    format!(
+        "failed to load the snapshot at index {}: {}",
+        info.meta.index,
+        chain(error)
+    )
+}
+
+fn is_stream(info: &SnapshotInfo) -> bool {
+    [STREAM_VERSION, SESSIONS_VERSION].contains(&info.state.state_machine_version)
 }
 
 /// The cause of an error of [`read`], if the file is corrupt and an older one may serve.
@@ -249,7 +280,7 @@ impl FileSource<'_> {
     }
 
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.info.state.state_machine_version != STREAM_VERSION {
+        if !is_stream(self.info) {
             return Err(io::Error::other("another application wrote this snapshot"));
         }
         if self.error.is_none() && self.chunk.position() == self.chunk.get_ref().len() as u64 {

@@ -32,6 +32,8 @@ struct State {
     is_writing: bool,
     /// The last attempt to write one ended with a disk error.
     is_failing: bool,
+    /// How many attempts were aborted, and why the last one was.
+    aborted: (u64, String),
     /// The log stays from here on, for a snapshot that is to replace the state.
     pinned: Option<LogIndex>,
     /// How many snapshots are arriving.
@@ -227,6 +229,16 @@ impl Snapshots {
 
     pub fn set_failing(&self, is_failing: bool) {
         self.state.locked().is_failing = is_failing;
+    }
+
+    /// How many attempts to write a snapshot were aborted, and why the last one was.
+    pub fn aborted(&self) -> (u64, String) {
+        self.state.locked().aborted.clone()
+    }
+
+    pub fn note_aborted(&self, reason: String) {
+        let mut state = self.state.locked();
+        state.aborted = (state.aborted.0 + 1, reason);
     }
 
     /// Keeps [`Self::purge_floor`] from rising above `index`, until it is called with `None`.

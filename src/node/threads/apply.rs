@@ -2,11 +2,10 @@
 //! after each batch, and only then replies to the callers.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::iter::Peekable;
 use std::sync::Arc;
 use std::time::Duration;
-
-use holdfast_formats::error::chain;
+use std::{io, vec};
 
 use super::schedule::Schedule;
 use crate::board::Published;
@@ -15,6 +14,7 @@ use crate::extension::{Extension, State};
 use crate::machine::StateMachine;
 use crate::raft::Input;
 use crate::session::Session;
+use crate::snapshots::content::load_failure;
 use crate::sync::queue::{self, Receiver, Sender};
 use crate::types::{Checkpoint, Entry, EntryPayload, LogIndex, SnapshotMeta};
 
@@ -27,6 +27,7 @@ const AWAITED_MAX: usize = 256;
 
 /// The callers of some entries, in log order.
 pub type Waiters<M> = Vec<(LogIndex, ProposalReply<M>)>;
+type Unanswered<M> = Peekable<vec::IntoIter<(LogIndex, ProposalReply<M>)>>;
 
 pub enum ApplyCommand<M: StateMachine> {
     Apply(Vec<Entry>, Waiters<M>),
@@ -121,10 +122,8 @@ impl<M: StateMachine> ApplyThread<M> {
                 Err(_) => break,
             }
         }
-        self.publish();
-        self.reply();
-        self.begin_snapshot();
-        Ok(())
+        let ended = self.publish().and_then(|()| self.begin_snapshot());
+        ended.map_err(|error| error.to_string())
     }
 
     fn handle(&mut self, command: ApplyCommand<M>) -> Result<(), String> {
@@ -149,8 +148,7 @@ impl<M: StateMachine> ApplyThread<M> {
         Ok(())
     }
 
-    fn apply(&mut self, entries: &[Entry], waiters: Waiters<M>) -> io::Result<()> {
-        let mut waiters = waiters.into_iter().peekable();
+    fn apply(&mut self, entries: &[Entry], waiters: &mut Unanswered<M>) -> io::Result<()> {
         let mut generation = self.extension.shape(&self.state.machine).generation;
         // After a restart or a repair, the state may already hold some of them.
         let applied = self.state.meta.index;
@@ -165,14 +163,18 @@ impl<M: StateMachine> ApplyThread<M> {
                 self.schedule.restart_incremental();
             }
             if is_due {
-                self.snapshotter.due = Some(self.capture());
+                self.snapshotter.due = Some(self.capture()?);
             }
             // These are the entries that can settle a dispute, so they must not wait for the interval.
             // A new leader's empty entry does that after a restart, which forgets all comparisons.
             let is_command = matches!(entry.payload, EntryPayload::Command(_));
-            self.report_digest(is_replaced || !is_command || shape.compared_at == entry.index);
+            self.report_digest(is_replaced || !is_command || shape.compared_at == entry.index)?;
             while let Some((_, reply)) = waiters.next_if(|(index, _)| *index == entry.index) {
                 self.replies.push((reply, output.take()));
+            }
+            if shape.is_batch_full {
+                self.extension.end_batch(&mut self.state.machine)?;
+                self.publish()?;
             }
         }
         assert!(waiters.next().is_none(), "each waiter's entry is new");
@@ -182,11 +184,14 @@ impl<M: StateMachine> ApplyThread<M> {
     /// A damaged node waits for the healer, because it may have the last copy of other data.
     fn apply_or_block(&mut self, entries: Vec<Entry>, waiters: Waiters<M>) -> Result<(), String> {
         assert!(self.blocked.is_empty());
-        let Err(error) = self.apply(&entries, waiters) else {
+        let mut waiters = waiters.into_iter().peekable();
+        let Err(error) = self.apply(&entries, &mut waiters) else {
             return Ok(());
         };
         if !self.extension.is_damaged(&self.state.machine) {
-            return Err(format!("failed to apply a log entry: {error}"));
+            // Before the callers are dropped, so that they get this reason.
+            self.session.monitor.failure.report(&error.to_string());
+            return Err(error.to_string());
         }
         if !self.session.board.set_blocked(true) {
             tracing::error!(%error, "cannot apply the log until a corrupt table is repaired");
@@ -204,18 +209,22 @@ impl<M: StateMachine> ApplyThread<M> {
         Ok(())
     }
 
-    fn capture(&mut self) -> Published<M> {
+    /// A persistent machine is made durable, so that a restart need not load this snapshot.
+    fn capture(&mut self) -> io::Result<Published<M>> {
         self.extension.before_snapshot(&mut self.state.machine);
-        self.state.capture()
+        self.extension.commit(&mut self.state, true)?;
+        Ok(self.state.capture())
     }
 
-    fn report_digest(&self, is_due: bool) {
+    fn report_digest(&mut self, is_due: bool) -> io::Result<()> {
         let (index, session) = (self.state.meta.index, &self.session);
-        if (is_due || index.0.is_multiple_of(session.settings.digest_interval))
-            && let Some(digest) = self.state.machine.digest()
-        {
-            (session.events).input(Input::Checkpoint(Checkpoint { index, digest }));
+        if is_due || index.0.is_multiple_of(session.settings.digest_interval) {
+            self.extension.commit(&mut self.state, false)?;
+            if let Some(digest) = self.state.machine.digest() {
+                (session.events).input(Input::Checkpoint(Checkpoint { index, digest }));
+            }
         }
+        Ok(())
     }
 
     fn restore(&mut self, meta: &SnapshotMeta) -> Result<(), String> {
@@ -227,9 +236,8 @@ impl<M: StateMachine> ApplyThread<M> {
         let info = snapshots.find(meta).ok_or(missing)?;
         let records = &self.session.monitor.health.loaded_records;
         let count = || _ = records.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        let loaded = State::load(&*self.extension, snapshots, &info, &count);
-        self.state = loaded.map_err(|it| format!("failed to load a snapshot: {}", chain(&it)))?;
-        self.report_digest(false);
+        let loaded = self.state.load(&*self.extension, snapshots, &info, &count);
+        (loaded.and_then(|()| self.report_digest(false))).map_err(|it| load_failure(&info, &it))?;
         self.schedule.installed(index);
         (self.snapshotter.due, self.is_rebuilt) = (None, true);
         Ok(())
@@ -246,7 +254,9 @@ impl<M: StateMachine> ApplyThread<M> {
         }
     }
 
-    fn publish(&mut self) {
+    /// Ends a batch.
+    fn publish(&mut self) -> io::Result<()> {
+        self.extension.commit(&mut self.state, false)?;
         let (board, is_rebuilt) = (&self.session.board, std::mem::take(&mut self.is_rebuilt));
         let published = board.applied();
         assert!(published <= self.state.meta.index);
@@ -254,6 +264,8 @@ impl<M: StateMachine> ApplyThread<M> {
             let old = board.publish(self.state.capture());
             self.extension.retire(old, &self.state.machine, is_rebuilt);
         }
+        self.reply();
+        Ok(())
     }
 
     fn reply(&mut self) {
@@ -273,17 +285,17 @@ impl<M: StateMachine> ApplyThread<M> {
     }
 
     /// Hands over the view that is due, or the current one if a snapshot is requested.
-    fn begin_snapshot(&mut self) {
+    fn begin_snapshot(&mut self) -> io::Result<()> {
         if self.snapshotter.is_busy || self.is_stopping {
-            return;
+            return Ok(());
         }
         let due = self.snapshotter.due.take();
         let view = match self.schedule.is_requested {
-            true => Some(self.capture()).filter(|it| LogIndex(0) < it.meta.index),
+            true => Some(self.capture()?).filter(|it| LogIndex(0) < it.meta.index),
             // A requested snapshot may have covered it.
             false => due.filter(|it| self.schedule.index < it.meta.index),
         };
-        let Some(view) = view else { return };
+        let Some(view) = view else { return Ok(()) };
         let index = view.meta.index;
         assert!(self.schedule.index <= index);
         assert!(index <= self.state.meta.index);
@@ -291,6 +303,7 @@ impl<M: StateMachine> ApplyThread<M> {
             self.snapshotter.is_busy = true;
             (self.schedule.index, self.schedule.is_requested) = (index, false);
         }
+        Ok(())
     }
 }
 

@@ -4,6 +4,7 @@ pub mod apply;
 mod checkup;
 pub mod combiner;
 mod commit_notices;
+mod forwarding;
 mod pending;
 pub mod ports;
 mod publisher;
@@ -75,6 +76,7 @@ impl<M: StateMachine> Parts<M> {
         let removal = Removal::recover(own, member_since, &log);
         let is_incremental = extension.shape(&state.machine).is_incremental;
         let schedule = Schedule::after(&session.settings, &log, is_incremental);
+        let seed = start.config.seed;
         let mut core = Raft::new(start.config, log, start.now).map_err(|it| chain(&it))?;
         if let Some(forced) = &forced {
             (core.force_membership(&forced.membership, forced.term)).map_err(|it| chain(&it))?;
@@ -85,7 +87,14 @@ impl<M: StateMachine> Parts<M> {
         let (wal, to_wal) = WalThread::new(session, extension, recovery.wal);
         let (apply, to_apply, views) = ApplyThread::new(session, extension, state, schedule);
         let (to_healer, inbox) = queue::channel();
-        let ports = Ports::new(session, extension, to_wal, to_apply.clone(), to_healer);
+        let ports = Ports::new(
+            session,
+            extension,
+            to_wal,
+            to_apply.clone(),
+            to_healer,
+            seed,
+        );
         let publisher = Publisher::new(&session.monitor, removal, forced);
         let parts = Self {
             raft: RaftLoop::new(core, ports, start.queue, start.policy, publisher),

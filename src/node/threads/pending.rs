@@ -65,6 +65,11 @@ impl<M: StateMachine> Pending<M> {
         self.requests.remove(&id)
     }
 
+    /// The requests that the core has not answered. Under load, nearly all are proposals.
+    pub fn unappended_count(&self) -> u64 {
+        self.requests.len() as u64
+    }
+
     /// The core has appended a proposal.
     pub fn accept(&mut self, id: RequestId, index: LogIndex, term: Term) {
         if let Some(Request::Proposal(mut reply)) = self.take(id) {

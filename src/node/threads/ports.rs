@@ -8,11 +8,13 @@ use holdfast_formats::error::chain;
 
 use super::apply::ApplyCommand;
 use super::commit_notices::CommitNotices;
+use super::forwarding::Forwarder;
 use super::pending::{Pending, Request};
 use super::wal::WalCommand;
 use crate::driver::{self, Unread};
+use crate::envelope::FIRST_RELEASE;
 use crate::error::Error;
-use crate::events::ReadReply;
+use crate::events::{ProposalReply, ReadReply};
 use crate::extension::Extension;
 use crate::health::report::{Doubt, Part};
 use crate::machine::StateMachine;
@@ -22,6 +24,7 @@ use crate::session::Session;
 use crate::sync::permits::Permit;
 use crate::sync::queue::{self, Sender};
 use crate::transport::PeerMessage;
+use crate::transport::forwarded::Placement;
 use crate::types::{
     Entry, LogIndex, LogWrite, Mark, Membership, NodeId, SnapshotMeta, Term, member_names,
     with_names,
@@ -48,16 +51,25 @@ pub struct Ports<M: StateMachine> {
     pub apply: Sender<ApplyCommand<M>>,
     pub(super) healer: Sender<Inbound>,
     pub(super) pending: Pending<M>,
+    pub(super) forwarder: Forwarder<M>,
     pub(super) notices: CommitNotices,
     /// This turn has read the log from the disk.
     pub(super) has_read_log: bool,
     /// A thread other than the Raft thread takes this turn, and must not wait for the disk.
     pub(super) is_borrowed: bool,
-    /// The last index and the size of each batch that waits for the apply thread.
-    unapplied: VecDeque<(LogIndex, usize)>,
-    unapplied_bytes: usize,
+    unapplied: Unapplied,
     /// The active membership, for the names in errors.
     membership: Arc<Membership>,
+}
+
+/// What waits for the apply thread.
+#[derive(Default)]
+struct Unapplied {
+    /// The last index and the size of each batch.
+    batches: VecDeque<(LogIndex, usize)>,
+    bytes: usize,
+    /// The last index that the thread has got, in a batch or a snapshot.
+    last: LogIndex,
 }
 
 impl<M: StateMachine> Ports<M> {
@@ -67,6 +79,7 @@ impl<M: StateMachine> Ports<M> {
         wal: Sender<WalCommand>,
         apply: Sender<ApplyCommand<M>>,
         healer: Sender<Inbound>,
+        seed: u64,
     ) -> Self {
         Self {
             session: Arc::clone(session),
@@ -75,11 +88,14 @@ impl<M: StateMachine> Ports<M> {
             apply,
             healer,
             pending: Pending::default(),
+            forwarder: Forwarder::new(seed),
             notices: CommitNotices::default(),
             has_read_log: false,
             is_borrowed: false,
-            unapplied: VecDeque::new(),
-            unapplied_bytes: 0,
+            unapplied: Unapplied {
+                last: session.board.applied(),
+                ..Unapplied::default()
+            },
             membership: Arc::default(),
         }
     }
@@ -94,19 +110,59 @@ impl<M: StateMachine> Ports<M> {
             }
             Message::AppendEntries { entries, .. } if !entries.is_empty() => {
                 self.forget_applied();
-                self.unapplied_bytes <= UNAPPLIED_BYTES_MAX
+                self.unapplied.bytes <= UNAPPLIED_BYTES_MAX
                     && !self.extension.has_backlog(&self.session.board.view())
             }
             _ => true,
         }
     }
 
-    /// Whether more entries would only pile up in front of the apply thread.
-    pub fn is_clogged(&mut self) -> bool {
+    /// Whether more entries would only pile up in front of the apply thread. The log ends at `last`.
+    pub fn is_clogged(&mut self, last: LogIndex) -> bool {
         self.forget_applied();
+        let unapplied = last.0.saturating_sub(self.session.board.applied().0);
+        let backlog = unapplied + self.pending.unappended_count() + self.forwarder.count();
         let stuck_for = || (self.session.monitor.health.condition()).stuck_for(Part::Apply);
-        LEADER_UNAPPLIED_BYTES_MAX < self.unapplied_bytes
-            || 0 < self.unapplied_bytes && Some(APPLY_STUCK_MAX) <= stuck_for()
+        LEADER_UNAPPLIED_BYTES_MAX < self.unapplied.bytes
+            || 0 < self.unapplied.bytes && Some(APPLY_STUCK_MAX) <= stuck_for()
+            || self.extension.is_overloaded(backlog)
+    }
+
+    /// Sends a command to the leader, unless its outcome would probably be unknown.
+    pub(super) fn forward(&mut self, leader: NodeId, command: Arc<[u8]>, reply: ProposalReply<M>) {
+        let peers = &self.session.peers;
+        let refusal = if peers.is_unreachable(leader) {
+            // The caller waits for the next leader.
+            Error::NotLeader
+        } else if peers
+            .hello(leader)
+            .is_some_and(|it| it.version == FIRST_RELEASE)
+        {
+            Error::Unavailable("the leader runs a release that takes no forwarded commands".into())
+        } else if self.forwarder.is_full() {
+            Error::Busy
+        } else {
+            return self.forwarder.forward(leader, command, reply);
+        };
+        reply.finish(Err(refusal));
+    }
+
+    /// Handles the leader's response to a forwarded command.
+    pub(super) fn place(&mut self, leader: NodeId, number: u64, placement: Placement) {
+        let Some(reply) = self.forwarder.take(leader, number) else {
+            return;
+        };
+        match placement {
+            Ok((index, term)) if self.unapplied.last < index => {
+                let id = self.pending.add(Request::Proposal(reply));
+                self.pending.accept(id, index, term);
+            }
+            Ok(_) => {
+                let reason = "the leader's response came after this node had applied that index";
+                reply.finish(Err(Error::OutcomeUnknown(reason.into())));
+            }
+            Err(refusal) => reply.finish(Err(refusal.into_error())),
+        }
     }
 
     /// Replies with a view once `index` is applied.
@@ -123,13 +179,13 @@ impl<M: StateMachine> Ports<M> {
 
     fn forget_applied(&mut self) {
         let applied = self.session.board.applied();
-        while let Some(&(last, bytes)) = self.unapplied.front()
+        while let Some(&(last, bytes)) = self.unapplied.batches.front()
             && last <= applied
         {
-            self.unapplied.pop_front();
-            self.unapplied_bytes -= bytes;
+            self.unapplied.batches.pop_front();
+            self.unapplied.bytes -= bytes;
         }
-        assert_eq!(self.unapplied.is_empty(), self.unapplied_bytes == 0);
+        assert_eq!(self.unapplied.batches.is_empty(), self.unapplied.bytes == 0);
     }
 }
 
@@ -205,14 +261,15 @@ impl<M: StateMachine> driver::Network for Ports<M> {
 impl<M: StateMachine> driver::Machine for Ports<M> {
     fn apply(&mut self, entries: Vec<Entry>) {
         let last = entries.last().expect("the core applies something").index;
-        assert!(self.unapplied.back().map(|it| it.0) < Some(entries[0].index));
+        assert!(self.unapplied.last < entries[0].index);
+        self.unapplied.last = last;
         self.forget_applied();
         let bytes = entries.iter().map(Entry::size).sum();
-        self.unapplied.push_back((last, bytes));
-        self.unapplied_bytes += bytes;
+        self.unapplied.batches.push_back((last, bytes));
+        self.unapplied.bytes += bytes;
         let waiters = self.pending.committed(&entries);
         let is_leader = self.session.board.leader_position.load().is_some();
-        let is_urgent = is_leader || !waiters.is_empty() || LAZY_BYTES_MAX < self.unapplied_bytes;
+        let is_urgent = is_leader || !waiters.is_empty() || LAZY_BYTES_MAX < self.unapplied.bytes;
         match ApplyCommand::Apply(entries, waiters) {
             command if is_urgent => drop(self.apply.send(command)),
             command => queue::send_lazily(&self.apply, command),
@@ -221,6 +278,7 @@ impl<M: StateMachine> driver::Machine for Ports<M> {
 
     fn restore_snapshot(&mut self, meta: SnapshotMeta) {
         let reason = "a snapshot replaced the log before the write was applied";
+        self.unapplied.last = self.unapplied.last.max(meta.index);
         self.pending.abandon(meta.index, reason);
         let _ = self.apply.send(ApplyCommand::Restore(meta));
     }
@@ -257,6 +315,7 @@ impl<M: StateMachine> driver::Machine for Ports<M> {
 impl<M: StateMachine> driver::Requests for Ports<M> {
     fn accepted(&mut self, id: RequestId, index: LogIndex, term: Term) {
         assert!(self.session.board.applied() < index);
+        self.forwarder.respond(id, Ok((index, term)));
         self.pending.accept(id, index, term);
     }
 
@@ -267,8 +326,10 @@ impl<M: StateMachine> driver::Requests for Ports<M> {
     }
 
     fn rejected(&mut self, id: RequestId, reason: Rejection) {
-        if let Some(request) = self.pending.take(id) {
-            request.fail(Error::rejected(reason, &self.membership));
+        let error = Error::rejected(reason, &self.membership);
+        match self.pending.take(id) {
+            Some(request) => request.fail(error),
+            None => self.forwarder.respond(id, Err(error)),
         }
     }
 
@@ -307,6 +368,7 @@ mod tests {
             channel().0,
             channel().0,
             channel().0,
+            0,
         );
         ports.apply(vec![entry(1), entry(2)]);
         ports.apply(vec![entry(3)]);
@@ -314,7 +376,7 @@ mod tests {
             state.apply(&*extension, &entry(index)).unwrap();
             ports.session.board.publish(state.capture());
             ports.forget_applied();
-            ports.unapplied_bytes / entry(1).size()
+            ports.unapplied.bytes / entry(1).size()
         });
         assert_eq!(left, [3, 1, 0]);
     }

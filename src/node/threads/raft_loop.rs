@@ -21,6 +21,7 @@ use crate::raft::{Input, Raft, Role, Status};
 use crate::repair::protocol::answer_running;
 use crate::session::Session;
 use crate::sync::queue::Receiver;
+use crate::transport::forwarded::ForwardMessage;
 use crate::transport::{MembershipProof, PeerMessage};
 use crate::types::{
     EntryPayload, Incarnation, LogIndex, MembershipChange, Millis, NodeId, RepairMessage,
@@ -155,11 +156,16 @@ impl<M: StateMachine> RaftLoop<M> {
             self.next_review = Millis(now.0 + REVIEW_INTERVAL.0);
             self.policy.review(now, &mut self.core);
             self.core.ports.pending.prune();
+            let leader = self.core.driver.raft().leader_and_last_index().0;
+            self.core.ports.forwarder.review(leader, now);
             self.core.ports.notices.forget_quorum();
         }
         let ports = &mut self.core.ports;
         if std::mem::take(&mut ports.has_read_log) {
             self.blocks_until = Millis(now.0 + RESPONSE_AGE_MAX.0);
+        }
+        for (to, message) in ports.forwarder.take_messages() {
+            ports.session.peers.send(to, PeerMessage::Forward(message));
         }
         for (to, notice) in ports.notices.take_due(now) {
             ports.session.peers.send(to, PeerMessage::Raft(notice));
@@ -189,6 +195,7 @@ impl<M: StateMachine> RaftLoop<M> {
                     PeerMessage::Raft(message) => self.receive(from, incarnation, message),
                     PeerMessage::Repair(message) => self.help_repair(from, message),
                     PeerMessage::Application(it) => drop(ports.healer.send((from, it, permit))),
+                    PeerMessage::Forward(it) => self.core.receive_forwarded(from, it),
                     PeerMessage::Health(it) => self.checkup.receive(&ports.session, from, it),
                 }
             }
@@ -341,20 +348,64 @@ impl<M: StateMachine> Core<M> {
         self.driver.step(self.now, &mut self.ports);
     }
 
-    fn push_proposal(&mut self, Proposal { payload, reply, .. }: Proposal<M>) {
+    fn push_proposal(&mut self, proposal: Proposal<M>) {
+        let Proposal {
+            payload,
+            reply,
+            may_forward,
+            ..
+        } = proposal;
         let term = reply.term;
         if term.is_some_and(|term| !self.driver.raft().appends_in(term)) {
             return reply.finish(Err(Error::NotLeader));
         }
-        if reply.is_counted()
-            && self.driver.raft().role() == Role::Leader
-            && self.ports.is_clogged()
-        {
+        let is_leader = self.driver.raft().role() == Role::Leader;
+        let (leader, last) = self.driver.raft().leader_and_last_index();
+        if reply.is_counted() && (is_leader || may_forward) && self.ports.is_clogged(last) {
             return reply.finish(Err(Error::Busy));
+        }
+        if may_forward
+            && !is_leader
+            && let (Some(leader), EntryPayload::Command(it)) = (leader, &payload)
+        {
+            return self.ports.forward(leader, Arc::clone(it), reply);
         }
         let id = self.ports.pending.add(Request::Proposal(reply));
         match term {
             Some(_) => self.driver.push_first(Input::Propose { id, payload }),
+            None => self.driver.push(Input::Propose { id, payload }),
+        }
+    }
+
+    fn receive_forwarded(&mut self, from: NodeId, message: ForwardMessage) {
+        match message {
+            _ if !self.ports.session.settings.takes_forwarded => {}
+            ForwardMessage::Commands(all) => {
+                all.into_iter()
+                    .for_each(|(number, it)| self.push_forwarded(from, number, it));
+            }
+            ForwardMessage::Results(all) => {
+                all.into_iter()
+                    .for_each(|(number, it)| self.ports.place(from, number, it));
+            }
+        }
+    }
+
+    fn push_forwarded(&mut self, from: NodeId, number: u64, command: Arc<[u8]>) {
+        let (raft, ports) = (self.driver.raft(), &mut self.ports);
+        let refusal = if raft.role() != Role::Leader {
+            Some(Error::NotLeader)
+        } else if ports.session.directory.space.is_low() {
+            Some(ports.session.directory.space.refuse())
+        } else {
+            ports
+                .is_clogged(raft.leader_and_last_index().1)
+                .then_some(Error::Busy)
+        };
+        let (id, payload) = (ports.pending.next_id(), EntryPayload::Command(command));
+        ports.forwarder.expect(id, from, number);
+        match refusal {
+            Some(error) => ports.forwarder.respond(id, Err(error)),
             None => self.driver.push(Input::Propose { id, payload }),
         }
     }

@@ -83,7 +83,11 @@ impl<M: StateMachine> Snapshotter<M> {
             Err(error) if error.get_ref().is_some_and(|it| it.is::<SaveError>()) => {
                 session.fail(&chain(&error))
             }
-            Err(error) => tracing::warn!(index, reason = chain(&error), "snapshot aborted"),
+            Err(error) => {
+                let reason = chain(&error);
+                tracing::warn!(index, reason, "snapshot aborted");
+                session.snapshots.note_aborted(reason);
+            }
         }
         let _ = self.apply.send(ApplyCommand::SnapshotEnded);
     }

@@ -143,6 +143,11 @@ impl TlsConfigs {
         slot.0.send_replace(configs.map(Arc::new));
     }
 
+    /// As [`Self::install`], with what `source` holds.
+    pub fn adopt(source: &Credentials, slot: &Credentials) {
+        slot.0.send_replace(source.current());
+    }
+
     pub(super) fn client(&self, service: Service) -> Arc<ClientConfig> {
         Arc::clone(&self.clients[service as usize])
     }

@@ -1,5 +1,6 @@
 //! The kinds of message on a Raft connection, and their encoding.
 
+use super::forwarded::ForwardMessage;
 use super::frame::{Frame, FrameKind};
 use crate::codec::{self, CodecError};
 use crate::health::report::HealthMessage;
@@ -14,12 +15,16 @@ pub enum PeerMessage {
     Application(Vec<u8>),
     /// Release 0.3.0 takes it for an application's message, and ignores it.
     Health(HealthMessage),
+    /// Release 0.3.0 ignores it too.
+    Forward(ForwardMessage),
 }
 
 /// Starts a `Repair` frame that holds an application's message. No `RepairMessage` starts with it.
 const APPLICATION_TAG: &[u8] = b"HFS1";
 /// Follows that tag in a health message. No application's message starts with it.
 const HEALTH_TAG: &[u8] = b"HFH1";
+/// The same for forwarded proposals.
+const FORWARD_TAG: &[u8] = b"HFF1";
 
 impl PeerMessage {
     pub(super) fn encode(self) -> Frame {
@@ -29,6 +34,10 @@ impl PeerMessage {
             Self::Application(bytes) => (FrameKind::Repair, [APPLICATION_TAG, bytes].concat()),
             Self::Health(message) => {
                 let parts = [APPLICATION_TAG, HEALTH_TAG, &codec::encode(message)];
+                (FrameKind::Repair, parts.concat())
+            }
+            Self::Forward(message) => {
+                let parts = [APPLICATION_TAG, FORWARD_TAG, &codec::encode(message)];
                 (FrameKind::Repair, parts.concat())
             }
         };
@@ -42,9 +51,16 @@ impl PeerMessage {
             (FrameKind::Repair, None) => Self::Repair(codec::decode("repair message", payload)?),
             (FrameKind::Repair, Some(bytes)) => {
                 // A later release may have more kinds.
-                let health = bytes.strip_prefix(HEALTH_TAG);
-                let health = health.and_then(|it| codec::decode("health message", it).ok());
-                health.map_or_else(|| Self::Application(bytes.to_vec()), Self::Health)
+                let known = match bytes.split_at_checked(HEALTH_TAG.len()) {
+                    Some((HEALTH_TAG, it)) => {
+                        codec::decode("health message", it).ok().map(Self::Health)
+                    }
+                    Some((FORWARD_TAG, it)) => codec::decode("forwarded proposals", it)
+                        .ok()
+                        .map(Self::Forward),
+                    _ => None,
+                };
+                known.unwrap_or_else(|| Self::Application(bytes.to_vec()))
             }
             _ => return Ok(None),
         }))
@@ -60,6 +76,7 @@ impl PeerMessage {
             Self::Raft(Message::InstallSnapshot { meta, .. }) => meta.membership.size(),
             Self::Raft(_) | Self::Health(_) => 0,
             Self::Repair(message) => message.size(),
+            Self::Forward(message) => message.size(),
             Self::Application(bytes) => bytes.len(),
         };
         OVERHEAD + body

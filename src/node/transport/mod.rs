@@ -5,7 +5,7 @@
 //! node and incarnation, and a refused node learns the reason. A node keeps dialing every peer
 //! that it knows, so each direction has its own connection.
 //!
-//! The transport may lose, repeat and reorder messages, as the core expects. It never blocks the
+//! The transport may lose and reorder messages, but it sends none twice. It never blocks the
 //! core, buffers without bound, or parses a frame from an unauthenticated client. It does not know
 //! where snapshots are stored, or what a forwarded connection carries.
 
@@ -17,6 +17,7 @@ mod credentials;
 mod dial;
 mod direct;
 mod endpoint;
+pub mod forwarded;
 pub mod frame;
 mod handler;
 mod handshake;

@@ -183,7 +183,7 @@ impl TableCare for SnapshotDirectory {
     }
 
     fn has_room_to_import(&self, info: &SnapshotInfo) -> bool {
-        let count = (info.state.entry_count).saturating_add(info.state.staged_count);
+        let count = info.entries();
         file_bytes_max(count, info.bytes) <= self.free_bytes()
     }
 

@@ -1,5 +1,12 @@
 //! The public API, with real files, sockets and TLS.
 
+mod faults;
+mod observing;
+mod persistent;
+mod sessions;
+mod site;
+mod tls;
+
 use std::io::{self, Read, Write};
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -7,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use holdfast_node::*;
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use site::{Site, authority};
 use tokio::time::{sleep, timeout};
 
 /// The concatenation of its commands.
@@ -17,6 +24,7 @@ struct Journal(Vec<u8>);
 impl StateMachine for Journal {
     type View = Vec<u8>;
     type Output = usize;
+    const SESSIONS: Option<Sessions<usize>> = Some(Sessions::new(3));
 
     fn apply(&mut self, command: Command<'_>) -> io::Result<usize> {
         match command.bytes() {
@@ -43,44 +51,7 @@ impl StateMachine for Journal {
     }
 }
 
-/// A folder with TLS files, and a loopback address that no other test uses.
-struct Site(tempfile::TempDir, String);
-
 impl Site {
-    fn new(number: u8) -> Self {
-        let site = Self(tempfile::tempdir().unwrap(), format!("127.56.0.{number}"));
-        let mut params = CertificateParams::default();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.distinguished_name.push(DnType::CommonName, "CA");
-        let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-        let (key, params) = (
-            KeyPair::generate().unwrap(),
-            CertificateParams::new([site.1.clone()]),
-        );
-        let certificate = params.unwrap().signed_by(&key, &ca).unwrap();
-        for (name, pem) in [
-            ("ca", ca.pem()),
-            ("cert", certificate.pem()),
-            ("key", key.serialize_pem()),
-        ] {
-            std::fs::write(site.0.path().join(name), pem).unwrap();
-        }
-        site
-    }
-
-    /// Each call chooses another port.
-    fn options(&self, name: &str) -> Options {
-        let path = |name| self.0.path().join(name);
-        let address = TcpListener::bind((&*self.1, 0))
-            .unwrap()
-            .local_addr()
-            .unwrap();
-        let tls = TlsFiles::new(path("ca"), path("cert"), path("key"));
-        let mut options = Options::new(name, path(name), &address.to_string(), tls);
-        options.snapshot_entries = 4;
-        options
-    }
-
     async fn open(&self, name: &str) -> Node<Journal> {
         open(&self.options(name)).await.unwrap()
     }
@@ -188,27 +159,6 @@ async fn bootstrap_can_be_repeated_but_not_after_the_log_is_lost() {
     assert_error(open(&options).await, "its log is missing");
 }
 
-#[tokio::test]
-async fn fault_of_the_state_machine_stops_the_node() {
-    let site = Site::new(4);
-    for (command, text) in [
-        ("error", "planted"),
-        ("panic", "panicked"),
-        ("unsavable", "failed to save"),
-    ] {
-        let node = site.open(command).await;
-        node.bootstrap().await.unwrap();
-        for _ in 0..4 {
-            let _ = node.propose(command.as_bytes()).await;
-        }
-        timeout(Duration::from_secs(60), node.failure())
-            .await
-            .unwrap();
-        assert_error(node.read().await, text);
-        node.stop().await;
-    }
-}
-
 #[test]
 fn node_that_outlives_its_runtime_frees_its_directory_last() {
     let (site, runtime) = (Site::new(5), || tokio::runtime::Runtime::new().unwrap());
@@ -274,11 +224,21 @@ async fn open_counter(options: &Options, flag: &Arc<AtomicBool>) -> Result<Node<
 /// Three voters. The first has `options` and `flag`, and leads.
 async fn counters(site: &Site, options: &Options, flag: &Arc<AtomicBool>) -> Vec<Node<Counter>> {
     let mut nodes = vec![open_counter(options, flag).await.unwrap()];
-    nodes[0].bootstrap().await.unwrap();
     for name in ["b", "c"] {
-        let node = open_counter(&site.options(name), &Arc::default())
-            .await
-            .unwrap();
+        nodes.push(
+            open_counter(&site.options(name), &Arc::default())
+                .await
+                .unwrap(),
+        );
+    }
+    form(&nodes).await;
+    nodes
+}
+
+/// Makes voters of new nodes. The first one leads.
+async fn form<M: StateMachine>(nodes: &[Node<M>]) {
+    nodes[0].bootstrap().await.unwrap();
+    for node in &nodes[1..] {
         let admit = async || {
             nodes[0]
                 .admit(node.join_request(Suffrage::Voter))
@@ -286,11 +246,10 @@ async fn counters(site: &Site, options: &Options, flag: &Arc<AtomicBool>) -> Vec
                 .ok()
         };
         node.join(eventually(admit).await).await.unwrap();
-        nodes.push(node);
     }
     let all_vote = || (nodes[0].members().iter()).all(|it| it.suffrage == Suffrage::Voter);
     eventually(async || all_vote().then_some(())).await;
-    nodes
+    eventually(async || nodes[0].read().await.ok()).await;
 }
 
 async fn propose_on_any(nodes: &[Node<Counter>], command: &[u8]) {
