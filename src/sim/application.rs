@@ -10,7 +10,7 @@ use holdfast_node::events::Output;
 use holdfast_node::lifecycle::opening::Owners;
 use holdfast_node::stepped::{Setup, SteppedNode};
 
-use super::clients::{ClientOperation, ClientValue};
+use super::clients::{ClientAction, ClientOperation, ClientValue};
 use super::options::NodeSettings;
 use super::world::Failure;
 use crate::store::View;
@@ -32,7 +32,9 @@ pub trait Application {
     /// Only the store has keys, tables and restores.
     const IS_STORE: bool = false;
 
-    fn owners(&self, setup: &Setup, settings: &NodeSettings) -> Opened<Self::Machine>;
+    /// `volume` names the simulated disk. It changes when that is replaced.
+    fn owners(&self, setup: &Setup, volume: &str, settings: &NodeSettings)
+    -> Opened<Self::Machine>;
 
     /// The entry for a client's write.
     fn command(&self, key: u64, expected: Option<ClientValue>, value: ClientValue) -> EntryPayload;
@@ -46,7 +48,14 @@ pub trait Application {
     }
 
     /// The write with this number in the clients' history has its response.
-    fn wrote(&mut self, _operation: usize, _: &Output<Self::Machine>) {}
+    fn wrote(
+        &mut self,
+        _operation: usize,
+        _: ClientAction,
+        _: &Output<Self::Machine>,
+    ) -> Result<(), Failure> {
+        Ok(())
+    }
 
     /// The read with this number has its view.
     fn read(&mut self, _operation: usize, _: &State<Self>) {}

@@ -46,7 +46,7 @@ impl<A: Application> World<A> {
         server.book = super::server::Book::new(&name, id, incarnation, CLUSTER);
         server.book.learned = book;
         (server.name, server.id, server.incarnation) = (name, id, incarnation);
-        server.disk = disk;
+        server.replace_disk(disk);
         server.is_rotten = false;
         server.is_impostor = true;
         server.is_removed = false;
@@ -89,7 +89,7 @@ impl<A: Application> World<A> {
         self.await_convergence()?;
         self.crash(seat, Ending::KeptDisk)?;
         let server = &mut self.servers[seat];
-        server.disk = older;
+        server.replace_disk(older);
         server.is_impostor = true;
         let name = server.name.clone();
         self.story.tell(self.now, || {

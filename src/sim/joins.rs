@@ -284,7 +284,7 @@ impl<A: Application> World<A> {
         }
         if !self.servers[seat].is_prepared {
             // Whatever befell the disk before is of no interest.
-            self.servers[seat].disk = MemoryDisk::new();
+            self.servers[seat].replace_disk(MemoryDisk::new());
             self.servers[seat].is_faulty = false;
             self.create(seat, None)?;
         }
@@ -327,7 +327,7 @@ impl<A: Application> World<A> {
     pub fn empty(&mut self, seat: usize) {
         let incarnation = Incarnation(self.dice.roll());
         let server = &mut self.servers[seat];
-        server.disk = MemoryDisk::new();
+        server.replace_disk(MemoryDisk::new());
         server.incarnation = incarnation;
         server.cluster = CLUSTER;
         server.is_rotten = false;

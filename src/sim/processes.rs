@@ -90,7 +90,9 @@ impl<A: Application> World<A> {
         server.run += 1;
         let setup = server.setup(&self.plan.options.node, salt);
         let now = server.clock.read(self.now);
-        let owners = self.application.owners(&setup, &self.plan.options.node);
+        let owners = self
+            .application
+            .owners(&setup, &server.volume(), &self.plan.options.node);
         match owners.and_then(|(it, conductor)| Ok((SteppedNode::open(it, now)?, conductor))) {
             Ok(((_, recovered), _)) if !server.is_granted && is_empty(&recovered) => {
                 // It is no member before something has arrived.

@@ -24,8 +24,10 @@ impl<A: Application> World<A> {
         let server = &mut self.servers[seat];
         let setup = server.setup(&self.plan.options.node, salt);
         let opened = match is_corruption(error) {
-            true => (self.application.owners(&setup, &self.plan.options.node))
-                .and_then(|(owners, _)| SteppedRepair::open(owners)),
+            true => (self
+                .application
+                .owners(&setup, &server.volume(), &self.plan.options.node))
+            .and_then(|(owners, _)| SteppedRepair::open(owners)),
             false => Err(NodeError::Unrepairable(format!("{error:?}"))),
         };
         match opened {

@@ -162,7 +162,7 @@ impl<A: Application> World<A> {
                 }
                 (Some(Answer::Done(_)), Some((it, true))) => return Err(wrong_term(it.meta.term)),
                 (Some(Answer::Done(output)), tentative) => {
-                    self.application.wrote(operation, &output);
+                    self.application.wrote(operation, request.action, &output)?;
                     let fate = write_fate(request.action, &A::outcome(output));
                     let Some((view, _)) = tentative else {
                         return Ok(Some(fate));
@@ -249,7 +249,8 @@ impl<A: Application> World<A> {
     ) -> Option<Ticket<Output<A::Machine>>> {
         let server = &mut self.servers[seat];
         let proposal = server.node.as_ref()?.session.events.proposal(term, write);
-        let response = proposal.map(|(proposal, response)| {
+        let response = proposal.map(|(mut proposal, response)| {
+            proposal.may_forward = !A::IS_STORE && term.is_none();
             server.held.batch.push(NodeEvent::Propose(proposal));
             response
         });

@@ -65,6 +65,8 @@ pub(super) struct Server<A: Application> {
     /// Of its directory.
     pub cluster: ClusterId,
     pub disk: MemoryDisk,
+    /// How often the disk was replaced by an empty one or a copy.
+    replacements: u64,
     pub clock: Clock,
     pub presence: Presence,
     pub node: Option<Node<A>>,
@@ -159,6 +161,7 @@ impl<A: Application> Server<A> {
             incarnation,
             cluster: CLUSTER,
             disk: MemoryDisk::new(),
+            replacements: 0,
             clock,
             presence: Presence::Down,
             node: None,
@@ -226,6 +229,7 @@ impl<A: Application> Server<A> {
                 snapshot_entries: settings.snapshot_entries,
                 snapshot_bytes: 1 << 20,
                 digest_interval: settings.checkpoint_interval,
+                takes_forwarded: !A::IS_STORE,
                 ..Settings::default()
             },
             wal: WalOptions {
@@ -241,6 +245,15 @@ impl<A: Application> Server<A> {
             },
             run_id: salt,
         }
+    }
+
+    pub fn replace_disk(&mut self, disk: MemoryDisk) {
+        (self.disk, self.replacements) = (disk, self.replacements + 1);
+    }
+
+    /// Names its disk, for the real files that belong with it.
+    pub fn volume(&self) -> String {
+        format!("{}-{}", self.host, self.replacements)
     }
 
     /// What its process says of itself now.

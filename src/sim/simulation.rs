@@ -3,14 +3,17 @@
 mod recorded;
 mod referee;
 mod replay;
+mod sessions;
 mod trial;
 
 use std::fmt::{self, Debug};
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
-use holdfast_node::StateMachine;
+use holdfast_node::{Persistent, StateMachine};
 
-use self::recorded::{Outputs, Subject};
+use self::recorded::{Outputs, Source, Subject};
 use self::referee::{Referee, Responses, Translation};
 use self::trial::Trial;
 use super::{Failure, Model};
@@ -21,6 +24,9 @@ use super::{Failure, Model};
 /// It checks Raft's safety and liveness, that reads are fresh, and that replicas have equal outputs
 /// and equal states at equal indexes. To compare states it uses [`StateMachine::digest`], or else
 /// what `save` writes, so implement `digest` if equal states can save different bytes.
+///
+/// Clients write through any member. If the machine defines [`StateMachine::SESSIONS`], they use
+/// sessions, and repeat some of their requests.
 pub struct Simulation<M: StateMachine> {
     subject: Subject<M>,
     command: Box<dyn Fn(u64) -> Vec<u8> + Send + Sync>,
@@ -40,10 +46,26 @@ impl<M: StateMachine> Simulation<M> {
     where
         M::Output: Clone + PartialEq + Debug,
     {
-        #[expect(deprecated, reason = "the next line adds what it lacks")]
-        let mut simulation = Self::new(new, command);
-        simulation.subject.outputs = Some(Outputs::new());
-        simulation
+        Self::of(Source::Memory(Arc::new(new)), Some(Outputs::new()), command)
+    }
+
+    /// Like [`Simulation::with_outputs`], for a machine that keeps its state on disk.
+    ///
+    /// Each node calls `open` at each start, with a real temporary folder of its own. The folder is
+    /// sometimes emptied between two starts, but has no other faults. If the machine syncs often,
+    /// set `TMPDIR` to a folder in memory, such as `/dev/shm`.
+    pub fn persistent(
+        open: impl Fn(&Path) -> io::Result<M> + Send + Sync + 'static,
+        command: impl Fn(u64) -> Vec<u8> + Send + Sync + 'static,
+    ) -> Self
+    where
+        M: Persistent<Output: Clone + PartialEq + Debug>,
+    {
+        Self::of(
+            Source::persistent(Arc::new(open)),
+            Some(Outputs::new()),
+            command,
+        )
     }
 
     /// Like [`Simulation::with_outputs`], for a machine whose outputs cannot be compared.
@@ -55,11 +77,16 @@ impl<M: StateMachine> Simulation<M> {
         new: impl Fn() -> M + Send + Sync + 'static,
         command: impl Fn(u64) -> Vec<u8> + Send + Sync + 'static,
     ) -> Self {
+        Self::of(Source::Memory(Arc::new(new)), None, command)
+    }
+
+    fn of(
+        source: Source<M>,
+        outputs: Option<Outputs<M::Output>>,
+        command: impl Fn(u64) -> Vec<u8> + Send + Sync + 'static,
+    ) -> Self {
         Self {
-            subject: Subject {
-                new: Arc::new(new),
-                outputs: None,
-            },
+            subject: Subject { source, outputs },
             command: Box::new(command),
             invariants: Vec::new(),
             referee: None,

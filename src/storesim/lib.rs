@@ -28,7 +28,7 @@ impl Application for Store {
     type Machine = StoreMachine;
     const IS_STORE: bool = true;
 
-    fn owners(&self, setup: &Setup, settings: &NodeSettings) -> Opened<StoreMachine> {
+    fn owners(&self, setup: &Setup, _: &str, settings: &NodeSettings) -> Opened<StoreMachine> {
         let autopilot = AutopilotConfig {
             server_stabilization_time: GoDuration::from_milliseconds(
                 settings.stabilization_milliseconds,

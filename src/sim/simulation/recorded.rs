@@ -3,25 +3,89 @@
 use std::cell::RefCell;
 use std::fmt::Debug;
 use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use holdfast_node::{Command, SnapshotReader, SnapshotWriter, StateMachine};
+use holdfast_node::host::hosting::Hosting;
+use holdfast_node::{
+    Batch, Command, Persistent, Sessions, SnapshotReader, SnapshotWriter, StateMachine,
+};
+use tempfile::TempDir;
 
 /// The kind of state machine that is under test.
 pub struct Subject<M: StateMachine> {
-    pub new: Arc<dyn Fn() -> M + Send + Sync>,
+    pub source: Source<M>,
     /// `None` if outputs are not compared.
     pub outputs: Option<Outputs<M::Output>>,
 }
 
+pub enum Source<M> {
+    Memory(Arc<dyn Fn() -> M + Send + Sync>),
+    Disk(Open<M>, AsPersistent<M>),
+}
+
+type Open<M> = Arc<dyn Fn(&Path) -> io::Result<M> + Send + Sync>;
+
+/// The methods of [`Persistent`], for code that knows only [`StateMachine`].
+pub struct AsPersistent<M> {
+    commit: fn(&mut M, &Batch) -> io::Result<()>,
+    records: fn(&M) -> io::Result<Records>,
+    clear: fn(&mut M) -> io::Result<()>,
+}
+
+type Records = Vec<(u64, Vec<u8>)>;
+
+impl<M: Persistent> Source<M> {
+    pub fn persistent(open: Open<M>) -> Self {
+        Self::Disk(
+            open,
+            AsPersistent {
+                commit: M::commit,
+                records: M::records,
+                clear: M::clear,
+            },
+        )
+    }
+}
+
 impl<M: StateMachine> Subject<M> {
-    /// Makes every machine, both for the cluster and for a replay.
-    pub fn machine(&self) -> Recorded<M> {
-        Recorded {
-            machine: (self.new)(),
+    /// How a node of the cluster gets its machine. A persistent one lives in `folder`.
+    pub fn hosting(&self, folder: impl FnOnce() -> io::Result<PathBuf>) -> Hosting<Recorded<M>> {
+        let subject = self.clone();
+        match self.source {
+            Source::Memory(_) => {
+                Hosting::in_memory(move || subject.machine().expect("it opens no file"))
+            }
+            Source::Disk(..) => {
+                let folder = folder();
+                Hosting::persistent(move |_| subject.open(&folder?))
+            }
+        }
+    }
+
+    /// An empty machine. A persistent one removes its files when it is dropped.
+    pub fn machine(&self) -> io::Result<Recorded<M>> {
+        if let Source::Memory(_) = self.source {
+            return self.open(Path::new(""));
+        }
+        let folder = tempfile::tempdir()?;
+        let mut machine = self.open(folder.path())?;
+        machine.folder = Some(folder);
+        Ok(machine)
+    }
+
+    fn open(&self, folder: &Path) -> io::Result<Recorded<M>> {
+        let (machine, persistent) = match &self.source {
+            Source::Memory(new) => (new(), None),
+            Source::Disk(open, methods) => (open(folder)?, Some(AsPersistent { ..*methods })),
+        };
+        Ok(Recorded {
+            machine,
+            persistent,
+            folder: None,
             copy: self.outputs.as_ref().map(|it| it.copy),
             applied: RefCell::default(),
-        }
+        })
     }
 
     /// Prints both outputs if they differ.
@@ -33,7 +97,10 @@ impl<M: StateMachine> Subject<M> {
 impl<M: StateMachine> Clone for Subject<M> {
     fn clone(&self) -> Self {
         Self {
-            new: Arc::clone(&self.new),
+            source: match &self.source {
+                Source::Memory(new) => Source::Memory(Arc::clone(new)),
+                Source::Disk(open, it) => Source::Disk(Arc::clone(open), AsPersistent { ..*it }),
+            },
             outputs: self.outputs.as_ref().map(|it| Outputs { ..*it }),
         }
     }
@@ -63,6 +130,9 @@ impl<O: Clone + PartialEq + Debug> Outputs<O> {
 
 pub struct Recorded<M: StateMachine> {
     machine: M,
+    persistent: Option<AsPersistent<M>>,
+    /// It is dropped after the machine.
+    folder: Option<TempDir>,
     copy: Option<Copier<M::Output>>,
     applied: RefCell<Vec<Applied<M::Output>>>,
 }
@@ -104,6 +174,7 @@ impl<M: StateMachine> Recorded<M> {
 impl<M: StateMachine> StateMachine for Recorded<M> {
     type View = M::View;
     type Output = M::Output;
+    const SESSIONS: Option<Sessions<M::Output>> = M::SESSIONS;
 
     fn apply(&mut self, command: Command<'_>) -> io::Result<M::Output> {
         let output = self.machine.apply(command)?;
@@ -129,5 +200,20 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
 
     fn digest(&self) -> Option<u128> {
         self.machine.digest()
+    }
+}
+
+/// For a machine in memory, these do nothing.
+impl<M: StateMachine> Persistent for Recorded<M> {
+    fn commit(&mut self, batch: &Batch) -> io::Result<()> {
+        (self.persistent.as_ref()).map_or(Ok(()), |it| (it.commit)(&mut self.machine, batch))
+    }
+
+    fn records(&self) -> io::Result<Records> {
+        (self.persistent.as_ref()).map_or(Ok(Vec::new()), |it| (it.records)(&self.machine))
+    }
+
+    fn clear(&mut self) -> io::Result<()> {
+        (self.persistent.as_ref()).map_or(Ok(()), |it| (it.clear)(&mut self.machine))
     }
 }

@@ -8,10 +8,10 @@ use std::io::{self, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use holdfast_node::{Command, SnapshotReader, StateMachine};
+use holdfast_node::{Batch, Command, Persistent, SnapshotReader, StateMachine};
 
 use super::super::run::failure_of;
-use super::recorded::{Applied, Recorded, State, Subject};
+use super::recorded::{Applied, Recorded, Source, State, Subject};
 
 /// The pauses after the reference, in which a clock of milliseconds or of seconds moves on. Each has
 /// the number of trials that shrinking may take.
@@ -89,9 +89,13 @@ fn blame_snapshots<M: StateMachine>(subject: &Subject<M>, commands: &[Step]) -> 
     let once = |steps: &[Step]| compare(subject, steps, Duration::ZERO, 1);
     let differ = |steps: &[Step]| (1..REPEATS).try_fold(once(steps)?, |_, _| once(steps));
     let (steps, found) = shrink(steps, TRIALS_MAX, differ)?;
-    let verdict = "`save` and `load` are at fault: a loaded machine differs from the original.";
+    let methods = match subject.source {
+        Source::Memory(_) => "`save` and `load`",
+        Source::Disk(..) => "`save`, `clear` and `load`",
+    };
+    let verdict = format!("{methods} are at fault: a loaded machine differs from the original.");
     let names = ["the original", "the loaded machine"];
-    Some(report(verdict, &steps, names, &found))
+    Some(report(&verdict, &steps, names, &found))
 }
 
 /// Runs the reference, pauses, and then runs up to `machines` others.
@@ -132,20 +136,32 @@ fn take<M: StateMachine>(
     reloads: bool,
 ) -> Seen<M::Output> {
     let failed = |method| move |error: io::Error| format!("fails in `{method}`: {error}");
-    let mut machine = slot.take().unwrap_or_else(|| subject.machine());
+    let mut machine = slot
+        .take()
+        .map_or_else(|| subject.machine(), Ok)
+        .map_err(failed("open"))?;
     match step {
         Step::Apply(index, bytes) => {
             (machine.apply(Command::new(index, bytes))).map_err(failed("apply"))?;
         }
         Step::Reload if reloads => {
             let bytes = Recorded::<M>::saved(&machine.view()).map_err(failed("save"))?;
-            drop(machine);
-            machine = subject.machine();
+            // A persistent machine is emptied in place, as on a node.
+            match subject.source {
+                Source::Memory(_) => {
+                    drop(machine);
+                    machine = subject.machine().map_err(failed("open"))?;
+                }
+                Source::Disk(..) => machine.clear().map_err(failed("clear"))?,
+            }
             load(&mut machine, &bytes).map_err(failed("load"))?;
         }
         Step::Reload => {}
         Step::Load(bytes) => load(&mut machine, bytes).map_err(failed("load"))?,
     }
+    machine
+        .commit(&Batch::default())
+        .map_err(failed("commit"))?;
     let output = machine.take_applied().pop().and_then(|it| it.output);
     let state = machine.state(&machine.view()).map_err(failed("save"))?;
     *slot = Some(machine);

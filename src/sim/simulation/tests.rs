@@ -1,5 +1,7 @@
 //! A state machine with and without bugs.
 
+mod persistent;
+
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, Read, Write};
 use std::sync::atomic::AtomicU64;

@@ -1,27 +1,35 @@
 //! One seed of a [`Simulation`]: its cluster, and the commands that this has committed.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::{fs, io};
 
 use holdfast_node::StateMachine;
+use holdfast_node::envelope;
+use holdfast_node::host::machine::{Host, Reply};
 use holdfast_node::lifecycle::opening::Owners;
-use holdfast_node::plain::Plain;
 use holdfast_node::snapshots::Snapshots;
 use holdfast_node::stepped::Setup;
+use tempfile::TempDir;
 
 use super::super::application::{Application, Node, Opened, State};
 use super::super::{
-    ClientOperation, ClientValue, Dice, Failure, NodeSettings, Outcome, Plan, run_with,
+    ClientAction, ClientOperation, ClientValue, Dice, Failure, NodeSettings, Outcome, Plan,
+    run_with,
 };
-use super::recorded::{Applied, Recorded};
+use super::recorded::{Applied, Recorded, Source};
 use super::referee::Referee;
+use super::sessions::Clients;
 use super::{Simulation, replay};
 use crate::types::EntryPayload;
 
 /// The kind of failure in which replicas disagree, as the checker of states names it.
 const MISMATCH: &str = "StateMachine";
+/// A persistent machine loses its files before one start in so many.
+const STARTS_PER_LOSS: u64 = 8;
 
 pub struct Trial<'a, M: StateMachine> {
     simulation: &'a Simulation<M>,
@@ -33,6 +41,11 @@ pub struct Trial<'a, M: StateMachine> {
     referee: Option<Box<dyn Referee<M>>>,
     /// Only for reads, so that a seed has the same events with and without a model.
     dice: Dice,
+    clients: RefCell<Clients>,
+    /// The first output of each request of a session.
+    first_outputs: BTreeMap<u64, M::Output>,
+    /// Holds the folders of persistent machines.
+    root: OnceCell<io::Result<TempDir>>,
 }
 
 impl<'a, M: StateMachine> Trial<'a, M> {
@@ -44,6 +57,9 @@ impl<'a, M: StateMachine> Trial<'a, M> {
             commands: RefCell::default(),
             referee: simulation.referee.as_ref().map(|new| new()),
             dice: Dice::new(seed, 7),
+            clients: RefCell::default(),
+            first_outputs: BTreeMap::new(),
+            root: OnceCell::new(),
         }
     }
 
@@ -61,8 +77,13 @@ impl<'a, M: StateMachine> Trial<'a, M> {
             None if failure.kind == MISMATCH => format!(
                 "A replay of the {} committed commands on new machines, with and without `save` \
                  and `load`, did not reproduce this. Look for rare nondeterminism, or for state \
-                 that machines share.\n",
-                self.committed.len()
+                 that machines share.{}\n",
+                self.committed.len(),
+                match self.simulation.subject.source {
+                    Source::Memory(_) => "",
+                    Source::Disk(..) =>
+                        " Also check that `commit` stores the state and every record, and that a machine opens with them.",
+                }
             ),
             None => String::new(),
         }
@@ -72,37 +93,74 @@ impl<'a, M: StateMachine> Trial<'a, M> {
         let new = || (self.simulation.command)(random).into();
         Arc::clone(self.commands.borrow_mut().entry(random).or_insert_with(new))
     }
+
+    fn folder(&self, volume: &str, is_lost: bool) -> io::Result<PathBuf> {
+        let root = self.root.get_or_init(tempfile::tempdir).as_ref();
+        let folder = root
+            .map_err(|it| io::Error::other(it.to_string()))?
+            .path()
+            .join(volume);
+        if is_lost && folder.exists() {
+            fs::remove_dir_all(&folder)?;
+        }
+        fs::create_dir_all(&folder).map(|()| folder)
+    }
+
+    /// Checks that a repeated request has its first output.
+    fn note_recorded(&mut self, write: u64, output: M::Output) -> Result<(), Failure> {
+        let request = self
+            .clients
+            .get_mut()
+            .request_of(write)
+            .expect("it has a session");
+        let first = self.first_outputs.get(&request);
+        match first.and_then(|it| self.simulation.subject.contrast(it, &output)) {
+            Some([first, later]) => Err(session_failure(format!(
+                "a request returned {first}, and its repetition {later}"
+            ))),
+            None => {
+                self.first_outputs.insert(request, output);
+                Ok(())
+            }
+        }
+    }
 }
 
 impl<M: StateMachine> Application for &mut Trial<'_, M> {
-    type Machine = Recorded<M>;
+    type Machine = Host<Recorded<M>>;
 
-    fn owners(&self, setup: &Setup, _: &NodeSettings) -> Opened<Recorded<M>> {
-        let (directory, subject) = (setup.open()?, self.simulation.subject.clone());
+    fn owners(&self, setup: &Setup, volume: &str, _: &NodeSettings) -> Opened<Self::Machine> {
+        let (directory, is_lost) = (setup.open()?, setup.run_id.is_multiple_of(STARTS_PER_LOSS));
+        let hosting = (self.simulation.subject).hosting(|| self.folder(volume, is_lost));
         let owners = Owners {
             settings: setup.settings.clone(),
             snapshots: Snapshots::open(&directory, None)?,
             directory,
             monitor: Arc::default(),
-            extension: Arc::new(Plain(move || subject.machine())),
+            extension: Arc::new(hosting),
         };
         Ok((owners, None))
     }
 
     fn command(&self, _: u64, _: Option<ClientValue>, random: ClientValue) -> EntryPayload {
-        EntryPayload::Command(self.command_for(random.expect("a write has a value")))
+        let write = random.expect("a write has a value");
+        EntryPayload::Command(match M::SESSIONS {
+            Some(_) => (self.clients.borrow_mut()).entry(write, || self.command_for(write)),
+            None => envelope::plain(self.command_for(write)),
+        })
     }
 
     fn inspect(&self, node: &Node<Self>) -> Result<u64, String> {
-        let view = node.view();
-        (self.simulation.invariants.iter()).try_for_each(|check| check(&view))?;
-        let state = node.parts.apply.state.machine.state(&view);
+        let whole = node.view();
+        let view = &*whole.view;
+        (self.simulation.invariants.iter()).try_for_each(|check| check(view))?;
+        let state = node.parts.apply.state.machine.machine.state(view);
         let state = state.map_err(|it| format!("failed to save a view: {it}"))?;
-        Ok(BuildHasherDefault::<DefaultHasher>::new().hash_one(state))
+        Ok(BuildHasherDefault::<DefaultHasher>::new().hash_one((state, whole.saved_sessions())))
     }
 
     fn compare_outputs(&mut self, name: &str, node: &Node<Self>) -> Result<(), Failure> {
-        for applied in node.parts.apply.state.machine.take_applied() {
+        for applied in node.parts.apply.state.machine.machine.take_applied() {
             let index = applied.index;
             let Some((first, other)) = self.committed.get(&index) else {
                 self.committed.insert(index, (applied, name.to_owned()));
@@ -122,15 +180,42 @@ impl<M: StateMachine> Application for &mut Trial<'_, M> {
         Ok(())
     }
 
-    fn wrote(&mut self, operation: usize, output: &Option<M::Output>) {
-        if let (Some(referee), Some(output)) = (&mut self.referee, output) {
-            referee.wrote(operation, output);
+    fn wrote(
+        &mut self,
+        operation: usize,
+        action: ClientAction,
+        reply: &Option<Reply<Recorded<M>>>,
+    ) -> Result<(), Failure> {
+        let (ClientAction::Write(Some(write)), Some(reply)) = (action, reply) else {
+            return Ok(());
+        };
+        match reply {
+            Reply::Output(output) => self
+                .referee
+                .iter_mut()
+                .for_each(|it| it.wrote(operation, output)),
+            Reply::Opened(first) => self.clients.get_mut().opened(*first),
+            Reply::Refused(_) => self.clients.get_mut().refused(write),
+            Reply::Recorded(record) => {
+                let output = Reply::<M>::Recorded(Arc::clone(record)).into_output();
+                let output = output.map_err(|error| session_failure(error.to_string()))?;
+                self.referee
+                    .iter_mut()
+                    .for_each(|it| it.wrote(operation, &output));
+                return self.note_recorded(write, output);
+            }
         }
+        Ok(())
     }
 
     fn read(&mut self, operation: usize, state: &State<Self>) {
         if let Some(referee) = &mut self.referee {
-            referee.read(operation, state.meta.index.0, self.dice.roll(), &state.view);
+            referee.read(
+                operation,
+                state.meta.index.0,
+                self.dice.roll(),
+                &state.view.view,
+            );
         }
     }
 
@@ -139,10 +224,21 @@ impl<M: StateMachine> Application for &mut Trial<'_, M> {
             return Ok(());
         };
         let log = Vec::from_iter(self.committed.values().map(|(it, _)| it));
-        let verdict = referee.judge(operations, &|random| self.command_for(random), &log);
+        let mut operations = operations.to_vec();
+        if M::SESSIONS.is_some() {
+            self.clients.get_mut().merge(&mut operations);
+        }
+        let verdict = referee.judge(&operations, &|random| self.command_for(random), &log);
         verdict.map_err(|error| Failure {
             kind: "Linearizability".into(),
             details: error.to_string(),
         })
+    }
+}
+
+fn session_failure(details: String) -> Failure {
+    Failure {
+        kind: "Session".into(),
+        details,
     }
 }
