@@ -488,6 +488,19 @@ handoffs: server $(VENV)/installed
 	PYTHONPATH=tests/clients $(VENV)/bin/python tests/bench/handoffs.py $(HOLDFAST) $(HANDOFFS) \
 	    | tee target/handoffs.md
 
+## The library at full size: a snapshot of 5 GiB, the bank under 100 faults, and LIBRARY_SEEDS of the
+## simulator with machines on disk. Needs 25 GiB of disk.
+.PHONY: library-long
+library-long: export SIM_SEEDS = $(or $(LIBRARY_SEEDS),500)
+library-long: $(VENV)/installed
+	cargo build --release --locked --package holdfast-node --example bank
+	SNAPSHOT_MEGABYTES=5120 cargo test --release --locked --package holdfast-node \
+	    --test large_snapshot -- --nocapture
+	HOLDFAST_BANK=$(CURDIR)/target/release/examples/bank BANK_ROUNDS=100 BANK_SEED=$(SEED) \
+	    $(PYTEST) --capture=no tests/clients/test_library_bank.py
+	TMPDIR=/dev/shm cargo test --release --locked --package holdfast-node --example bank
+	TMPDIR=/dev/shm cargo test --release --locked --package holdfast-sim --lib simulation
+
 ## The Raft library beside openraft and raft-rs; LIBRARY passes options.
 .PHONY: bench-library
 bench-library:

@@ -12,18 +12,35 @@ from servers import REPOSITORY, free_port
 from waiting import await_that
 
 CRATE = REPOSITORY / "src" / "node"
-PROGRAM = os.environ.get("HOLDFAST_EXAMPLE", REPOSITORY / "target" / "debug" / "examples" / "map")
+EXAMPLES = REPOSITORY / "target" / "debug" / "examples"
+PROGRAM = os.environ.get("HOLDFAST_EXAMPLE", EXAMPLES / "map")
+
+
+def commands():
+    """The README's scripts: certificates, processes, the map's cluster, and the bank's."""
+    return re.findall("```sh\n(.*?)```", (CRATE / "README.md").read_text(), re.DOTALL)
+
+
+def shell(folder, script, nodes=()):
+    """Runs one of them, with the ports of `nodes` in place of the README's."""
+    if nodes:
+        ports = " ".join(it.http for it in nodes)
+        script = script.replace('127.0.0.1:720"$@"', '"${at[${1%%/*}]}/${1#*/}" "${@:2}"')
+        script = f"at=(none {ports})\n{script}"
+    command = ["bash", "-eo", "pipefail", "-c", script]
+    return subprocess.check_output(command, cwd=folder, text=True, timeout=120)
 
 
 class Replica:
-    def __init__(self, folder, name):
+    def __init__(self, folder, name, program=PROGRAM):
+        self.program = program
         self.folder, self.name, self.process = folder, name, None
         self.raft, self.http = (f"127.0.0.1:{free_port()}" for _ in range(2))
         self.log, self.data = folder / f"{name}.log", folder / f"{name}.data"
 
     def start(self):
         with self.log.open("w") as log:
-            command = [PROGRAM, self.name, self.raft, self.http]
+            command = [self.program, self.name, self.raft, self.http]
             self.process = subprocess.Popen(command, cwd=self.folder, stderr=log)
 
     def kill(self):
@@ -56,25 +73,16 @@ class Replica:
 @contextlib.contextmanager
 def started(folder, first_port=None, is_new=True):
     """Three replicas with new certificates. They have fixed Raft ports from `first_port` on."""
-
-    def shell(script):
-        command = ["bash", "-eo", "pipefail", "-c", script]
-        return subprocess.check_output(command, cwd=folder, text=True, timeout=120)
-
-    certificates, _, forming = re.findall(
-        "```sh\n(.*?)```", (CRATE / "README.md").read_text(), re.DOTALL
-    )
+    certificates, _, forming, _ = commands()
     nodes = [Replica(folder, f"n{n}") for n in (1, 2, 3)]
-    forming = forming.replace("127.0.0.1:720", "")
-    forming = re.sub(r"call (\d)", lambda it: f"call {nodes[int(it[1]) - 1].http}", forming)
-    shell(certificates)
+    shell(folder, certificates)
     try:
         for number, node in enumerate(nodes):
             if first_port:
                 node.raft = f"127.0.0.1:{first_port + number}"
             node.start()
         if is_new:
-            assert '"blue"' in shell(forming).splitlines()
+            assert '"blue"' in shell(folder, forming, nodes).splitlines()
 
         def all_vote():
             return [it["suffrage"] for it in nodes[0].call("GET", "members")] == ["Voter"] * 3

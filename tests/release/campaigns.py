@@ -87,6 +87,12 @@ CAMPAIGNS = (
     Campaign(
         "library", ("holdfast-sim",), ("src/node/examples/", "src/sim/README.md"), is_daily=True
     ),
+    Campaign(
+        "library-long",
+        ("holdfast-sim",),
+        ("src/node/examples/", "src/node/README.md", *clients("test_library_bank.py")),
+        runs_crate_tests=True,
+    ),
     Campaign("newest", uses=("tests/release/newest.sh",), runs_crate_tests=True, is_daily=True),
     Campaign(
         "container-test",
