@@ -189,10 +189,12 @@ export! { holdfast_server:
 /// The public part of [`holdfast_sim`].
 #[cfg(feature = "sim")]
 pub mod sim {
+    pub use holdfast_sim::PlanOptions as Options;
+
     export! { holdfast_sim:
         Act, ClientAction, ClientHistory, ClientOperation, ClientValue, ClockWeather, Coverage,
         Dice, DiskWeather, Failure, FaultRates, Finale, HistoryError, LinkWeather, Load, Mark,
-        Model, Moment, NodeSettings, Options, Outcome, Plan, Planned, Simulation, SimulationError,
+        Model, Moment, NodeSettings, Outcome, Plan, Planned, Simulation, SimulationError,
         Story,
         history { Life, Property, Verdict, Violation, released::checkers::History,
             released::checkers::Observer, released::checkers::Step },

@@ -31,7 +31,7 @@ pub trait Persistent: StateMachine {
 pub struct Batch {
     /// The index of its last entry, or 0 while the node replaces the state.
     pub index: u64,
-    /// The node's own records: the applied index and the sessions. Store each value under its key,
+    /// The node's own records: the applied index and the sessions. Keep each value under its key,
     /// apart from the state, and remove the key for `None`.
     pub records: Vec<(u64, Option<Vec<u8>>)>,
     /// Whether the commit must be durable when it returns. This is rare. A crash may lose any other

@@ -36,6 +36,9 @@ pub trait Application {
     fn owners(&self, setup: &Setup, volume: &str, settings: &NodeSettings)
     -> Opened<Self::Machine>;
 
+    /// A client is about to send the write with this value to `node`.
+    fn prepare(&self, _value: u64, _node: &Node<Self>) {}
+
     /// The entry for a client's write.
     fn command(&self, key: u64, expected: Option<ClientValue>, value: ClientValue) -> EntryPayload;
 

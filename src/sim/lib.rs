@@ -1,7 +1,7 @@
 #![doc = include_str!("README.md")]
 
 // Nothing here may read a clock, draw randomness that no seed gave, iterate over a hash or touch a
-// file, so that a seed always gives the same trace. The hidden items are for Holdfast's own crates.
+// file other than a persistent machine's, so that a seed always gives the same trace. The hidden items are for Holdfast's own crates.
 
 #[doc(hidden)]
 pub use holdfast_consensus::sim::{history, model, notation, spec};
@@ -73,10 +73,11 @@ pub use clients::{ClientAction, ClientOperation, ClientValue};
 pub use coverage::{Coverage, Mark, PathMark};
 #[doc(hidden)]
 pub use dice::Dice;
+// Under its own name, this would clash with the node's `Options` in a glob import.
 #[doc(hidden)]
-pub use options::{
-    ClockWeather, DiskWeather, FaultRates, LinkWeather, Load, NodeSettings, Options,
-};
+pub use options::Options as PlanOptions;
+#[doc(hidden)]
+pub use options::{ClockWeather, DiskWeather, FaultRates, LinkWeather, Load, NodeSettings};
 #[doc(hidden)]
 pub use plan::{Act, Finale, Plan, Planned};
 #[doc(hidden)]

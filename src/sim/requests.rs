@@ -103,7 +103,11 @@ impl<A: Application> World<A> {
         action: ClientAction,
         pace: Pace,
     ) -> Option<Request<A>> {
-        let tentative = Self::tentative_view(self.servers[seat].node.as_ref()?);
+        let node = self.servers[seat].node.as_ref()?;
+        if let ClientAction::Write(Some(value)) = action {
+            self.application.prepare(value, node);
+        }
+        let tentative = Self::tentative_view(node);
         let mut floor = self.history.highest_commit();
         let stage = match self.write_of(key, action) {
             None => {

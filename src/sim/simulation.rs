@@ -1,5 +1,6 @@
 //! The simulator for an application's own state machine.
 
+mod folders;
 mod recorded;
 mod referee;
 mod replay;
@@ -29,11 +30,12 @@ use super::{Failure, Model};
 /// sessions, and repeat some of their requests.
 pub struct Simulation<M: StateMachine> {
     subject: Subject<M>,
-    command: Box<dyn Fn(u64) -> Vec<u8> + Send + Sync>,
+    command: NewCommand<M::View>,
     invariants: Vec<Invariant<M::View>>,
     referee: Option<NewReferee<M>>,
 }
 
+type NewCommand<V> = Box<dyn Fn(&V, u64) -> Vec<u8> + Send + Sync>;
 type NewReferee<M> = Box<dyn Fn() -> Box<dyn Referee<M>> + Send + Sync>;
 type Invariant<V> = Box<dyn Fn(&V) -> Result<(), String> + Send + Sync>;
 
@@ -52,7 +54,8 @@ impl<M: StateMachine> Simulation<M> {
     /// Like [`Simulation::with_outputs`], for a machine that keeps its state on disk.
     ///
     /// Each node calls `open` at each start, with a real temporary folder of its own. The folder is
-    /// sometimes emptied between two starts, but has no other faults. If the machine syncs often,
+    /// sometimes emptied between two starts, but has no other faults. The simulator drops a machine
+    /// in good order and loses no write, so it does not test `must_sync`. If the machine syncs often,
     /// set `TMPDIR` to a folder in memory, such as `/dev/shm`.
     pub fn persistent(
         open: impl Fn(&Path) -> io::Result<M> + Send + Sync + 'static,
@@ -87,10 +90,23 @@ impl<M: StateMachine> Simulation<M> {
     ) -> Self {
         Self {
             subject: Subject { source, outputs },
-            command: Box::new(command),
+            command: Box::new(move |_, random| command(random)),
             invariants: Vec::new(),
             referee: None,
         }
+    }
+
+    /// Makes each command from a view and a random number, in place of the constructor's function.
+    ///
+    /// Use it if commands need something from the state to succeed, such as a lock's token or a time
+    /// that rises. The view is that of the client's node, and may be old.
+    #[must_use]
+    pub fn commands(
+        mut self,
+        command: impl Fn(&M::View, u64) -> Vec<u8> + Send + Sync + 'static,
+    ) -> Self {
+        self.command = Box::new(command);
+        self
     }
 
     /// Adds a check of a replica's view, after each batch of entries and each snapshot install.
@@ -138,7 +154,7 @@ impl<M: StateMachine> Simulation<M> {
     ///
     /// After a failure, it replays the committed commands on new machines outside the cluster. If
     /// those disagree, the error says whether `apply`, or `save` and `load`, are at fault, and
-    /// lists the few commands that show it. The replay pauses, so that a clock moves on, and can
+    /// lists the few commands that show it. It does the same for a broken invariant. The replay pauses, so that a clock moves on, and can
     /// take some seconds.
     pub fn run(&self, seeds: impl IntoIterator<Item = u64>) -> Result<(), SimulationError> {
         seeds.into_iter().try_for_each(|seed| {
@@ -154,16 +170,19 @@ impl<M: StateMachine> Simulation<M> {
         })
     }
 
-    /// Runs one seed, and returns a line for each event. A write shows its random number.
+    /// Runs one seed. Returns a line for each command that was applied, with its index and output,
+    /// and then one for each event in the cluster. Read the first part to see whether your commands succeed.
     pub fn trace(&self, seed: u64) -> String {
-        Trial::new(self, seed).run(true).story
+        let mut trial = Trial::new(self, seed);
+        let events = trial.run(true).story;
+        format!("{}\n{events}", trial.log())
     }
 }
 
 /// The first seed that failed, and the violation. Its text also says what a replay has found.
 #[derive(Clone, thiserror::Error)]
 #[error(
-    "seed {seed}: {}\n{diagnosis}print `simulation.trace({seed})` to see the events",
+    "seed {seed}: {}\n{diagnosis}print `simulation.trace({seed})` to see the commands and events",
     .failure.details
 )]
 #[non_exhaustive]

@@ -18,13 +18,15 @@ const PURE: [&str; 8] = [
 ];
 
 /// The exceptions in those folders.
-const IMPURE_FILES: [&str; 3] = [
+const IMPURE_FILES: [&str; 4] = [
     // Opens the files that operators supply. Deterministic code does not call it.
     "src/formats/text.rs",
     // Its cache is a hash set, over which it never iterates.
     "src/sim/linearizability/wgl.rs",
     // Runs after a failure, and pauses so that a clock in a user's machine moves on.
     "src/sim/simulation/replay.rs",
+    // A user's persistent machine needs real files.
+    "src/sim/simulation/folders.rs",
 ];
 
 const IMPURE_WORDS: [&str; 9] = [
@@ -99,7 +101,8 @@ fn bincode_outside_codec(file: &TextFile) -> Vec<String> {
         "use bincode::Decode;",
         "use bincode::{BorrowDecode, Decode, Encode};",
     ];
-    if file.path.starts_with("src/consensus/codec/") {
+    // The second encodes an application's types with serde, which the codec does not depend on.
+    if file.path.starts_with("src/consensus/codec/") || file.path == "src/node/exactly_once.rs" {
         return Vec::new();
     }
     let code = code_of(&file.text);

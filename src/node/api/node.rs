@@ -38,7 +38,7 @@ pub struct Node<M: StateMachine> {
     pub(super) pace: Arc<Pace>,
     endpoint: Endpoint,
     has_failed: watch::Sender<bool>,
-    is_stopped: AtomicBool,
+    is_stopped: Arc<AtomicBool>,
 }
 
 impl<M: StateMachine> Node<M> {
@@ -120,7 +120,7 @@ impl<M: StateMachine> Node<M> {
                 pace,
                 endpoint,
                 has_failed,
-                is_stopped: AtomicBool::new(false),
+                is_stopped: Arc::default(),
             },
             reloader,
         ))
@@ -249,15 +249,20 @@ impl<M: StateMachine> Node<M> {
     }
 
     /// Subscribes to this node's status. The receiver has the current one at once. It gets a change
-    /// of leadership promptly, and other changes within about 100 ms. It closes after the node is dropped.
+    /// of leadership promptly, and other changes within about 100 ms. It closes after [`Self::stop`], or
+    /// when the node is dropped.
     pub fn status(&self) -> watch::Receiver<Status> {
         let (node, client) = (Arc::downgrade(&self.lifecycle), &self.lifecycle.client);
         let mut leadership = client.context.monitor.leadership.subscribe();
         let (sender, receiver) = watch::channel(Status::of(client));
+        let is_stopped = Arc::clone(&self.is_stopped);
         tokio::spawn(async move {
             while !sender.is_closed() {
                 let _ = timeout(status::INTERVAL, leadership.changed()).await;
-                let Some(next) = node.upgrade().map(|it| Status::of(&it.client)) else {
+                let node = node
+                    .upgrade()
+                    .filter(|_| !is_stopped.load(Ordering::Relaxed));
+                let Some(next) = node.map(|it| Status::of(&it.client)) else {
                     return sender.send_modify(|it| it.role = Role::Stopped);
                 };
                 sender.send_if_modified(|it| std::mem::replace(it, next) != *it);
@@ -299,7 +304,8 @@ impl<M: StateMachine> Node<M> {
     }
 
     /// Waits until the node can serve no more: its disk or its state machine has failed, its peers
-    /// refuse its directory as a copy, or it was removed. The process should then exit.
+    /// refuse its directory as a copy, or it was removed. The process should then exit. [`Self::stop`] is
+    /// no failure, and does not end the wait.
     pub async fn failure(&self) -> Error {
         let monitor = &self.lifecycle.context().monitor;
         let (mut failed, mut leadership) =
@@ -338,7 +344,7 @@ impl<M: StateMachine> Node<M> {
 impl<M: StateMachine> Drop for Node<M> {
     fn drop(&mut self) {
         // A stopped node drops its last view right here, which may close a database.
-        if !*self.is_stopped.get_mut() {
+        if !self.is_stopped.load(Ordering::Relaxed) {
             self.close();
         }
     }

@@ -32,7 +32,7 @@ pub struct Options {
     /// Where clients reach this node. The other nodes report it, so that they can redirect clients.
     pub api_address: String,
     /// A follower campaigns after one to two times this silence, and a leader sends five heartbeats
-    /// in it. From 50 ms to 5 s; the default is 500 ms.
+    /// in it. If the leader's connection closes, the election comes sooner. From 50 ms to 5 s; the default is 500 ms.
     pub election_timeout: Duration,
     /// The node takes a snapshot after this many entries, 8,192 by default. It keeps up to as many
     /// before the snapshot for slow followers.

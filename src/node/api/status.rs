@@ -55,7 +55,11 @@ pub struct Status {
 
 impl Status {
     pub(super) fn of<M: StateMachine>(client: &Client<M>) -> Self {
-        let (context, is_running) = (&client.context, client.running().is_ok());
+        // A bootstrap first runs Raft without a network, and then stops it again.
+        let (context, is_running) = (
+            &client.context,
+            client.running().is_ok_and(|it| it.network.is_some()),
+        );
         let (core, applied) = (context.monitor.status.newest().0, context.board.applied());
         let members = members(client, &core);
         let committed = core.commit_index.max(applied);

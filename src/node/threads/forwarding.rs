@@ -125,7 +125,7 @@ impl<M: StateMachine> Forwarder<M> {
         let Some((from, number)) = self.origins.remove(&id) else {
             return;
         };
-        let result = (number, placement.map_err(Refusal::of));
+        let result = (number, placement.map_err(refusal_for));
         match self.outbox.iter_mut().rfind(|(to, ..)| *to == from) {
             Some((_, ForwardMessage::Results(all), _)) => all.push(result),
             _ => self
@@ -136,6 +136,23 @@ impl<M: StateMachine> Forwarder<M> {
 
     pub fn take_messages(&mut self) -> impl Iterator<Item = (NodeId, ForwardMessage)> {
         self.outbox.drain(..).map(|(to, message, _)| (to, message))
+    }
+}
+
+fn refusal_for(error: Error) -> Refusal {
+    match error {
+        Error::NotLeader => Refusal::NotLeader,
+        Error::Busy => Refusal::Busy,
+        other => Refusal::Unavailable(other.to_string()),
+    }
+}
+
+// A `From` for the public error would break the type inference of released programs.
+pub fn error_for(refusal: Refusal) -> Error {
+    match refusal {
+        Refusal::NotLeader => Error::NotLeader,
+        Refusal::Busy => Error::Busy,
+        Refusal::Unavailable(reason) => Error::Unavailable(reason),
     }
 }
 

@@ -8,7 +8,7 @@ use holdfast_formats::error::chain;
 
 use super::apply::ApplyCommand;
 use super::commit_notices::CommitNotices;
-use super::forwarding::Forwarder;
+use super::forwarding::{Forwarder, error_for};
 use super::pending::{Pending, Request};
 use super::wal::WalCommand;
 use crate::driver::{self, Unread};
@@ -161,7 +161,7 @@ impl<M: StateMachine> Ports<M> {
                 let reason = "the leader's response came after this node had applied that index";
                 reply.finish(Err(Error::OutcomeUnknown(reason.into())));
             }
-            Err(refusal) => reply.finish(Err(refusal.into_error())),
+            Err(refusal) => reply.finish(Err(error_for(refusal))),
         }
     }
 

@@ -88,6 +88,19 @@ impl<M: StateMachine> Subject<M> {
         })
     }
 
+    /// Closes a persistent machine from [`Self::machine`], and opens it again.
+    pub fn reopen(&self, mut old: Recorded<M>) -> io::Result<Recorded<M>> {
+        let folder = old.folder.take().expect("it is persistent");
+        drop(old);
+        let mut machine = self.open(folder.path())?;
+        machine.folder = Some(folder);
+        Ok(machine)
+    }
+
+    pub fn show(&self, output: &M::Output) -> Option<String> {
+        Some((self.outputs.as_ref()?.show)(output))
+    }
+
     /// Prints both outputs if they differ.
     pub fn contrast(&self, left: &M::Output, right: &M::Output) -> Option<[String; 2]> {
         (self.outputs.as_ref()?.contrast)(left, right)
@@ -109,6 +122,7 @@ impl<M: StateMachine> Clone for Subject<M> {
 /// The functions of the traits that [`StateMachine`] does not require of an output.
 pub struct Outputs<O> {
     copy: Copier<O>,
+    show: fn(&O) -> String,
     pub contrast: fn(&O, &O) -> Option<[String; 2]>,
 }
 
@@ -123,6 +137,7 @@ impl<O: Clone + PartialEq + Debug> Outputs<O> {
         };
         Self {
             copy: O::clone,
+            show: |it| format!("{it:?}"),
             contrast,
         }
     }

@@ -34,6 +34,8 @@ enum Step<'a> {
     /// Saves the machine, and loads that into a new one. The reference does nothing.
     Reload,
     Load(&'a [u8]),
+    /// Closes a persistent machine, and opens it again. The reference does nothing.
+    Reopen,
 }
 
 /// A step's output and the state after it, or how it failed.
@@ -48,13 +50,52 @@ struct Difference {
     saved: Option<Vec<u8>>,
 }
 
-/// Returns whole lines, or `None` if all machines agree.
+/// Returns whole lines, or `None` if all machines agree and pass `check`.
 pub fn blame<'a, M: StateMachine>(
     subject: &Subject<M>,
+    check: &dyn Fn(&M::View) -> Result<(), String>,
     commands: impl Iterator<Item = &'a Applied<M::Output>>,
 ) -> Option<String> {
     let commands = Vec::from_iter(commands.map(|it| Step::Apply(it.index, &it.bytes)));
-    blame_apply(subject, &commands).or_else(|| blame_snapshots(subject, &commands))
+    let loaded =
+        |methods| format!("{methods} are at fault: a loaded machine differs from the original.");
+    let detours = match subject.source {
+        Source::Memory(_) => vec![(Step::Reload, loaded("`save` and `load`"))],
+        Source::Disk(..) => vec![
+            (Step::Reload, loaded("`save`, `clear` and `load`")),
+            (Step::Reopen, "`commit` or your `open` function is at fault: a machine differs after it is opened again.".into()),
+        ],
+    };
+    let detour = |(step, verdict): &(_, String)| blame_detour(subject, &commands, *step, verdict);
+    (blame_apply(subject, &commands).or_else(|| detours.iter().find_map(detour)))
+        .or_else(|| blame_commands(subject, check, commands))
+}
+
+/// Finds few commands that break an invariant.
+fn blame_commands<M: StateMachine>(
+    subject: &Subject<M>,
+    check: &dyn Fn(&M::View) -> Result<(), String>,
+    commands: Vec<Step>,
+) -> Option<String> {
+    let breaks = |steps: &[Step]| {
+        let mut slot = None;
+        for (position, step) in steps.iter().enumerate() {
+            take(subject, &mut slot, *step, false).ok()?;
+            if let Err(reason) = check(&slot.as_ref()?.view()) {
+                return Some(Difference {
+                    position,
+                    sides: [reason, String::new()],
+                    saved: None,
+                });
+            }
+        }
+        None
+    };
+    // A machine that panics has no state to check, and the failure already has its message.
+    let breaks = |steps: &[Step]| catch_unwind(AssertUnwindSafe(|| breaks(steps))).ok()?;
+    let (steps, found) = shrink(commands, TRIALS_MAX, breaks)?;
+    let listed = list("The commands alone break an invariant.", &steps);
+    Some(format!("{listed}After the last step: {}\n", found.sides[0]))
 }
 
 fn blame_apply<M: StateMachine>(subject: &Subject<M>, commands: &[Step]) -> Option<String> {
@@ -83,19 +124,23 @@ fn blame_apply<M: StateMachine>(subject: &Subject<M>, commands: &[Step]) -> Opti
     Some(report(verdict, &steps, ["one machine", "another"], &found))
 }
 
-fn blame_snapshots<M: StateMachine>(subject: &Subject<M>, commands: &[Step]) -> Option<String> {
-    let steps = commands.iter().flat_map(|it| [*it, Step::Reload]);
-    let steps = [Step::Reload].into_iter().chain(steps).collect();
+/// Compares the reference with a machine that takes `detour` around each command.
+fn blame_detour<M: StateMachine>(
+    subject: &Subject<M>,
+    commands: &[Step],
+    detour: Step,
+    verdict: &str,
+) -> Option<String> {
+    let steps = commands.iter().flat_map(|it| [*it, detour]);
+    let steps = [detour].into_iter().chain(steps).collect();
     let once = |steps: &[Step]| compare(subject, steps, Duration::ZERO, 1);
     let differ = |steps: &[Step]| (1..REPEATS).try_fold(once(steps)?, |_, _| once(steps));
     let (steps, found) = shrink(steps, TRIALS_MAX, differ)?;
-    let methods = match subject.source {
-        Source::Memory(_) => "`save` and `load`",
-        Source::Disk(..) => "`save`, `clear` and `load`",
+    let other = match detour {
+        Step::Reopen => "the reopened machine",
+        _ => "the loaded machine",
     };
-    let verdict = format!("{methods} are at fault: a loaded machine differs from the original.");
-    let names = ["the original", "the loaded machine"];
-    Some(report(&verdict, &steps, names, &found))
+    Some(report(verdict, &steps, ["the original", other], &found))
 }
 
 /// Runs the reference, pauses, and then runs up to `machines` others.
@@ -156,7 +201,8 @@ fn take<M: StateMachine>(
             }
             load(&mut machine, &bytes).map_err(failed("load"))?;
         }
-        Step::Reload => {}
+        Step::Reopen if reloads => machine = subject.reopen(machine).map_err(failed("open"))?,
+        Step::Reload | Step::Reopen => {}
         Step::Load(bytes) => load(&mut machine, bytes).map_err(failed("load"))?,
     }
     machine
@@ -245,6 +291,11 @@ fn shrink<'a>(
 }
 
 fn report(verdict: &str, steps: &[Step], names: [&str; 2], found: &Difference) -> String {
+    let (text, [one, other], [left, right]) = (list(verdict, steps), names, &found.sides);
+    format!("{text}At the last step, {one} {left}, but {other} {right}\n")
+}
+
+fn list(verdict: &str, steps: &[Step]) -> String {
     let mut text = format!("{verdict}\nThese steps show it on a new machine:\n");
     for step in steps {
         let _ = match step {
@@ -252,10 +303,10 @@ fn report(verdict: &str, steps: &[Step], names: [&str; 2], found: &Difference) -
                 writeln!(text, "    apply {} at index {index}", readable(bytes))
             }
             Step::Reload | Step::Load(_) => writeln!(text, "    save, and load into a new machine"),
+            Step::Reopen => writeln!(text, "    drop the machine, and open it again"),
         };
     }
-    let ([one, other], [left, right]) = (names, &found.sides);
-    format!("{text}At the last step, {one} {left}, but {other} {right}\n")
+    text
 }
 
 /// Quotes text, and prints anything else in hexadecimal.
@@ -263,6 +314,10 @@ pub(super) fn readable(bytes: &[u8]) -> String {
     let is_text = |it: &&str| !it.contains(|it: char| it.is_control() && !it.is_whitespace());
     let shown = &bytes[..bytes.len().min(SHOWN_BYTES_MAX)];
     let text = match str::from_utf8(bytes).ok().filter(is_text) {
+        // JSON is hard to read with escaped quotes.
+        Some(text) if text.contains('"') && !text.contains(char::is_control) => {
+            format!("`{}`", String::from_utf8_lossy(shown))
+        }
         Some(_) => format!("{:?}", String::from_utf8_lossy(shown)),
         None => format!("{shown:02x?}"),
     };

@@ -373,3 +373,33 @@ fn commands_print_as_text_or_as_hexadecimal() {
     let long = replay::readable(&[b'a'; 1000]);
     assert!(long.ends_with("aa\"... (1000 bytes)") && long.len() < 500);
 }
+
+#[test]
+fn broken_invariant_is_shrunk_to_the_commands_that_break_it() {
+    let simulation =
+        simulation(Bug::None, false).invariant(|(state, _)| match state.values.len() {
+            4 => Err("all keys are in use".into()),
+            _ => Ok(()),
+        });
+    let error = simulation.run(0..10).unwrap_err().to_string();
+    assert!(
+        error.contains("After the last step: all keys are in use"),
+        "{error}"
+    );
+    assert_eq!(error.matches("    apply ").count(), 4, "{error}");
+}
+
+#[test]
+fn commands_can_follow_the_state_and_the_trace_shows_their_outputs() {
+    let simulation = simulation(Bug::None, false)
+        .commands(|(state, _), _| format!("add 0 {}", state.count.min(7)).into());
+    let trace = simulation.trace(1);
+    assert!(
+        trace
+            .lines()
+            .next()
+            .unwrap()
+            .ends_with(r#": "add 0 0" returns (0, 1)"#)
+    );
+    assert!(trace.contains(r#""add 0 7" returns"#));
+}

@@ -1,11 +1,9 @@
 //! One seed of a [`Simulation`]: its cluster, and the commands that this has committed.
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::{fs, io};
 
 use holdfast_node::StateMachine;
 use holdfast_node::envelope;
@@ -13,13 +11,13 @@ use holdfast_node::host::machine::{Host, Reply};
 use holdfast_node::lifecycle::opening::Owners;
 use holdfast_node::snapshots::Snapshots;
 use holdfast_node::stepped::Setup;
-use tempfile::TempDir;
 
 use super::super::application::{Application, Node, Opened, State};
 use super::super::{
     ClientAction, ClientOperation, ClientValue, Dice, Failure, NodeSettings, Outcome, Plan,
     run_with,
 };
+use super::folders::Folders;
 use super::recorded::{Applied, Recorded, Source};
 use super::referee::Referee;
 use super::sessions::Clients;
@@ -44,8 +42,7 @@ pub struct Trial<'a, M: StateMachine> {
     clients: RefCell<Clients>,
     /// The first output of each request of a session.
     first_outputs: BTreeMap<u64, M::Output>,
-    /// Holds the folders of persistent machines.
-    root: OnceCell<io::Result<TempDir>>,
+    folders: Folders,
 }
 
 impl<'a, M: StateMachine> Trial<'a, M> {
@@ -59,7 +56,7 @@ impl<'a, M: StateMachine> Trial<'a, M> {
             dice: Dice::new(seed, 7),
             clients: RefCell::default(),
             first_outputs: BTreeMap::new(),
-            root: OnceCell::new(),
+            folders: Folders::default(),
         }
     }
 
@@ -72,38 +69,46 @@ impl<'a, M: StateMachine> Trial<'a, M> {
     /// diverged may stop, panic or break an invariant before it is compared.
     pub fn diagnose(&self, failure: &Failure) -> String {
         let commands = self.committed.values().map(|(it, _)| it);
-        match replay::blame(&self.simulation.subject, commands) {
+        match replay::blame(&self.simulation.subject, &|view| self.check(view), commands) {
             Some(found) => found,
             None if failure.kind == MISMATCH => format!(
                 "A replay of the {} committed commands on new machines, with and without `save` \
-                 and `load`, did not reproduce this. Look for rare nondeterminism, or for state \
-                 that machines share.{}\n",
+                 and `load`, did not reproduce this. {}Look for rare nondeterminism, or for state \
+                 that machines share.\n",
                 self.committed.len(),
                 match self.simulation.subject.source {
                     Source::Memory(_) => "",
-                    Source::Disk(..) =>
-                        " Also check that `commit` stores the state and every record, and that a machine opens with them.",
+                    Source::Disk(..) => "Check that `commit` stores and removes every record. ",
                 }
             ),
             None => String::new(),
         }
     }
 
-    fn command_for(&self, random: u64) -> Arc<[u8]> {
-        let new = || (self.simulation.command)(random).into();
-        Arc::clone(self.commands.borrow_mut().entry(random).or_insert_with(new))
+    fn check(&self, view: &M::View) -> Result<(), String> {
+        (self.simulation.invariants.iter()).try_for_each(|check| check(view))
     }
 
-    fn folder(&self, volume: &str, is_lost: bool) -> io::Result<PathBuf> {
-        let root = self.root.get_or_init(tempfile::tempdir).as_ref();
-        let folder = root
-            .map_err(|it| io::Error::other(it.to_string()))?
-            .path()
-            .join(volume);
-        if is_lost && folder.exists() {
-            fs::remove_dir_all(&folder)?;
-        }
-        fs::create_dir_all(&folder).map(|()| folder)
+    fn command_for(&self, random: u64) -> Arc<[u8]> {
+        Arc::clone(&self.commands.borrow()[&random])
+    }
+
+    /// The applied commands, a line for each.
+    pub fn log(&self) -> String {
+        let line = |(index, (applied, _)): (&u64, &(Applied<M::Output>, String))| {
+            let output = applied
+                .output
+                .as_ref()
+                .and_then(|it| self.simulation.subject.show(it));
+            let output = output
+                .map(|it| format!(" returns {it}"))
+                .unwrap_or_default();
+            format!(
+                "index {index}: {}{output}\n",
+                replay::readable(&applied.bytes)
+            )
+        };
+        self.committed.iter().map(line).collect()
     }
 
     /// Checks that a repeated request has its first output.
@@ -131,7 +136,7 @@ impl<M: StateMachine> Application for &mut Trial<'_, M> {
 
     fn owners(&self, setup: &Setup, volume: &str, _: &NodeSettings) -> Opened<Self::Machine> {
         let (directory, is_lost) = (setup.open()?, setup.run_id.is_multiple_of(STARTS_PER_LOSS));
-        let hosting = (self.simulation.subject).hosting(|| self.folder(volume, is_lost));
+        let hosting = (self.simulation.subject).hosting(|| self.folders.of(volume, is_lost));
         let owners = Owners {
             settings: setup.settings.clone(),
             snapshots: Snapshots::open(&directory, None)?,
@@ -140,6 +145,11 @@ impl<M: StateMachine> Application for &mut Trial<'_, M> {
             extension: Arc::new(hosting),
         };
         Ok((owners, None))
+    }
+
+    fn prepare(&self, write: u64, node: &Node<Self>) {
+        let new = || (self.simulation.command)(&node.view().view, write).into();
+        self.commands.borrow_mut().entry(write).or_insert_with(new);
     }
 
     fn command(&self, _: u64, _: Option<ClientValue>, random: ClientValue) -> EntryPayload {
@@ -153,7 +163,7 @@ impl<M: StateMachine> Application for &mut Trial<'_, M> {
     fn inspect(&self, node: &Node<Self>) -> Result<u64, String> {
         let whole = node.view();
         let view = &*whole.view;
-        (self.simulation.invariants.iter()).try_for_each(|check| check(view))?;
+        self.check(view)?;
         let state = node.parts.apply.state.machine.machine.state(view);
         let state = state.map_err(|it| format!("failed to save a view: {it}"))?;
         Ok(BuildHasherDefault::<DefaultHasher>::new().hash_one((state, whole.saved_sessions())))

@@ -254,7 +254,7 @@ impl Outline {
                 _ => part[0].word().unwrap_or_default().to_owned(),
             };
             let member = match kind.as_str() {
-                "trait" if part.ends_with(&[Sign(';')]) => {
+                "trait" if part.ends_with(&[Sign(';')]) && !has_value(part) => {
                     self.member(module, marks, part, "required ")
                 }
                 "trait" => self.member(module, marks, part, "provided "),
@@ -294,4 +294,9 @@ fn signature<'a>(kind: &str, tokens: &'a [Token]) -> &'a [Token] {
         _ => false,
     });
     &tokens[..end.unwrap_or(tokens.len())]
+}
+
+/// Whether a trait's member is a constant with a default.
+fn has_value(part: &[Token]) -> bool {
+    part[0].word() == Some("const") && part.contains(&Sign('='))
 }

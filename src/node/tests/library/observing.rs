@@ -40,10 +40,27 @@ async fn status_follows_role_indexes_members_and_lag() {
 
     nodes[0].transfer_leadership(Some("b")).await.unwrap();
     assert!(first.term < until(&mut b, |it| it.role == Role::Leader).await.term);
-    drop(nodes);
-    until(&mut a, |it| it.role == Role::Stopped).await;
-    let closed = timeout(Duration::from_secs(60), a.wait_for(|_| false)).await;
-    assert!(closed.unwrap().is_err());
+    nodes[0].stop().await;
+    let [_stopped, dropped, _] = nodes;
+    drop(dropped);
+    for mut status in [a, b] {
+        let closed = timeout(Duration::from_secs(60), status.wait_for(|_| false)).await;
+        assert!(closed.unwrap().is_err());
+        assert_eq!(status.borrow().role, Role::Stopped);
+    }
+}
+
+// A task that works while its node leads would end at once.
+#[tokio::test]
+async fn bootstrap_shows_no_leader_that_stops() {
+    let site = Site::new(32);
+    let node = site.open("a").await;
+    let mut status = node.status();
+    let (done, first) = tokio::join!(
+        node.bootstrap(),
+        until(&mut status, |it| it.role == Role::Leader)
+    );
+    assert_eq!((done, first.term), (Ok(()), node.status().borrow().term));
 }
 
 #[tokio::test]

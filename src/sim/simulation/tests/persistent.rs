@@ -11,6 +11,7 @@ enum Flaw {
     None,
     ClearKeepsState,
     CommitDropsSessions,
+    OpenLosesCount,
 }
 
 /// Its file has a line for the state, and one for each record.
@@ -27,6 +28,9 @@ impl Filed {
         let text = std::fs::read_to_string(&path).unwrap_or("0".into());
         let mut lines = text.lines().map(str::as_bytes);
         counters.load(&mut SnapshotReader::new(lines.next().unwrap()))?;
+        if flaw == Flaw::OpenLosesCount {
+            counters.state.count = 0;
+        }
         let record = |it: Vec<u64>| (it[0], it[1..].iter().map(|byte| *byte as u8).collect());
         let records = lines.map(numbers).map(record).collect();
         Ok(Self {
@@ -134,4 +138,17 @@ fn commit_that_drops_records_is_found() {
     let error = filed(Flaw::CommitDropsSessions).run(0..10).unwrap_err();
     assert_eq!(error.failure.kind, "StateMachine", "{error}");
     assert!(error.to_string().contains("`commit`"), "{error}");
+}
+
+#[test]
+fn state_that_does_not_survive_a_restart_is_blamed() {
+    let error = filed(Flaw::OpenLosesCount)
+        .run(0..10)
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.contains("`commit` or your `open` function is at fault"),
+        "{error}"
+    );
+    assert_eq!(error.matches("    apply ").count(), 1, "{error}");
 }
