@@ -132,8 +132,8 @@ const PLANTS: &[Plant] = &[
         name: "answered before the view is published",
         model: "read_waits_for_its_index",
         file: "src/node/threads/apply.rs",
-        right: "self.publish();",
-        wrong: "if PLANTED { self.reply(); } self.publish();",
+        right: "let (board, is_rebuilt) =",
+        wrong: "if PLANTED { self.reply(); } let (board, is_rebuilt) =",
     },
     Plant {
         name: "apply thread not told that the core ended",
