@@ -11,7 +11,7 @@ from campaigns import CAMPAIGNS, Campaign, Tree
 REPOSITORY = pathlib.Path(__file__).resolve().parents[2]
 ALL = {it.name for it in CAMPAIGNS}
 REPLAYS = {"replay", "replay-ha-only", "replay-sweep", "server-mutants"}
-WITHOUT_SERVER = {"model", "sim", "mutants", "fuzz-storage", "library"}
+WITHOUT_SERVER = {"model", "sim", "mutants", "fuzz-storage", "library", "library-long"}
 
 
 def git(root, *arguments):

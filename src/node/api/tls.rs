@@ -21,7 +21,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 pub struct TlsFiles([PathBuf; 3]);
 
 impl TlsFiles {
-    /// The certificate must name the host of [`Options::address`].
+    /// The certificate must name the host of [`Options::address`](crate::Options::address).
     pub fn new(
         ca: impl Into<PathBuf>,
         certificate: impl Into<PathBuf>,
