@@ -113,9 +113,9 @@ pub struct Port<M: StateMachine> {
 }
 
 impl<M: StateMachine> Port<M> {
-    fn new(context: &Arc<Context<M>>, events: &Arc<Events<M>>) -> Self {
+    fn new(context: &Arc<Context<M>>, events: &Arc<Events<M>>, applied: Option<LogIndex>) -> Self {
         Self {
-            handler: PeerHandler::new(context, events, None),
+            handler: PeerHandler::new(context, events, applied),
             recorder: Arc::new(Recorder {
                 traces: Mutex::default(),
                 effects_left: AtomicU32::new(u32::MAX),
@@ -166,7 +166,7 @@ impl<M: StateMachine> SteppedNode<M> {
         // The checkers compare this with what was durable.
         recovered.hard_state.commit_index = recovery.recorded_commit;
         let (context, (events, queue)) = (owners.into_context(&state), Events::new());
-        let port = Port::new(&context, &events);
+        let port = Port::new(&context, &events, None);
         let session = Arc::new(Session {
             context,
             events,
@@ -337,7 +337,8 @@ impl<M: StateMachine> SteppedRepair<M> {
         let mut state = owners.first_state()?;
         let diagnosis = Diagnosis::of(&owners.loader(&progress), &mut state)?;
         let (context, (events, queue)) = (owners.into_context(&state), Events::new());
-        let (port, (index, members)) = (Port::new(&context, &events), &diagnosis.members);
+        let port = Port::new(&context, &events, Some(diagnosis.covered));
+        let (index, members) = &diagnosis.members;
         port.recorder.set_members(*index, members);
         let thread = RepairThread {
             repair: diagnosis.repair,

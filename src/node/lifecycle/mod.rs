@@ -337,7 +337,7 @@ impl<M: StateMachine> Lifecycle<M> {
         self.has_read_tail.store(false, Ordering::Relaxed);
         let (state, mut log) = self.take_stopped(phase).await?;
         let events = Events::new();
-        let network = self.open_port(endpoint, &events.0, &state, &mut log);
+        let network = self.open_port(endpoint, &events.0, &mut log);
         *phase = match (network, log) {
             (Ok(network), Log::Valid(recovery)) => {
                 (peers.iter()).for_each(|(id, address)| network.transport.learn(*id, address));
@@ -362,7 +362,6 @@ impl<M: StateMachine> Lifecycle<M> {
         &self,
         endpoint: Endpoint,
         events: &Arc<Events<M>>,
-        state: &State<M>,
         log: &mut Log<M>,
     ) -> Result<Network, Error> {
         let directory = &self.context().directory;
@@ -377,13 +376,7 @@ impl<M: StateMachine> Lifecycle<M> {
                 // The node still stands by what it has acknowledged.
                 let (salvage, covered) = (diagnosis.repair.salvage(), diagnosis.repair.snapshot());
                 let (term, index) = (salvage.hard_state().term, salvage.last().0.max(covered.0));
-                // A persistent state may be beyond the lost entries, which a snapshot must still cover.
-                let applied = if self.extension.is_persistent() {
-                    covered.0
-                } else {
-                    state.meta.index
-                };
-                (DurableEnd { term, index }, Some(applied))
+                (DurableEnd { term, index }, Some(diagnosis.covered))
             }
         };
         // Even the first handshake reports how far the log reaches.

@@ -23,6 +23,9 @@ pub struct Diagnosis<M> {
     pub members: (LogIndex, Membership),
     /// What is readable of the log. Of the entries, it has only the memberships.
     pub known: Recovered,
+    /// A peer's snapshot is of use beyond this index. A persistent state may be further, beyond the
+    /// lost entries that the snapshot must cover.
+    pub covered: LogIndex,
     /// A damaged state to read from meanwhile, if all snapshots are quarantined.
     pub remnant: Option<State<M>>,
 }
@@ -66,6 +69,11 @@ impl<M: StateMachine> Diagnosis<M> {
             repair: repair.of_member_since(contents.member_since),
             members,
             known,
+            covered: if loader.extension.is_persistent() {
+                position.0
+            } else {
+                last
+            },
             remnant,
         })
     }

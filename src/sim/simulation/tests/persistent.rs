@@ -117,7 +117,8 @@ fn filed(flaw: Flaw) -> Simulation<Filed> {
 fn forwarded_and_repeated_requests_take_effect_once_on_disk() {
     let seeds = std::env::var("SIM_SEEDS").map_or(10, |it| it.parse().unwrap());
     let simulation = filed(Flaw::None);
-    simulation.run(0..seeds).unwrap();
+    // In seed 85, a repair needs a snapshot that is older than the machine's state.
+    simulation.run((0..seeds).chain([85])).unwrap();
     assert!((0..10).any(|seed| simulation.trace(seed).contains("Results([")));
 }
 
