@@ -37,8 +37,8 @@ pub enum Class {
 pub struct SecretsEngine {
     /// Present if its storage must be prepared or converted.
     pub upgrade: Option<Upgrade>,
-    /// Its background work.
-    pub periodic: Option<Periodic>,
+    /// Its background work. Each item has its own rounds, so none waits for another.
+    pub periodic: &'static [Periodic],
     /// Present if its secrets have leases.
     pub leases: Option<LeaseHooks>,
     /// Present if another server may have stored something that it does not serve.
@@ -79,7 +79,7 @@ impl SecretsEngine {
     /// An engine that has only routes.
     pub const PLAIN: Self = Self {
         upgrade: None,
-        periodic: None,
+        periodic: &[],
         leases: None,
         report: None,
         external: None,
@@ -91,10 +91,10 @@ impl SecretsEngine {
 
 impl Backend {
     /// Its background work.
-    pub fn periodic(&self) -> Option<&Periodic> {
+    pub fn periodic(&self) -> &'static [Periodic] {
         match &self.class {
-            Class::Secrets(engine) => engine.periodic.as_ref(),
-            Class::Auth(method) => method.periodic.as_ref(),
+            Class::Secrets(engine) => engine.periodic,
+            Class::Auth(method) => method.periodic,
         }
     }
 
@@ -120,7 +120,7 @@ pub struct AuthMethod {
     /// Called before one of its tokens is renewed.
     pub renew: Renew,
     /// Its background work, such as the removal of expired entries.
-    pub periodic: Option<Periodic>,
+    pub periodic: &'static [Periodic],
     /// Present if the method has roles, to which quotas can apply.
     pub login_role: Option<LoginRole>,
     /// See [`SecretsEngine::report`].

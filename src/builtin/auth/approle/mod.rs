@@ -26,7 +26,7 @@ pub const BACKEND: Backend = Backend {
     class: Class::Auth(AuthMethod {
         renew: |storage, token| Box::pin(login::renew(storage, token)),
         rollback: |it| Box::pin(rollback::compare(it)),
-        periodic: Some(tidy::PERIODIC),
+        periodic: &[tidy::PERIODIC],
         report: None,
         login_role: Some(|storage, fields, _| Box::pin(login::role_name(storage, fields))),
     }),

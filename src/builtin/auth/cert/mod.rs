@@ -36,7 +36,7 @@ pub const BACKEND: Backend = Backend {
                 crls::compare(compare_roles(it, role::FOLDER, "certs/").await?).await
             })
         },
-        periodic: Some(crls::REFRESH),
+        periodic: &[crls::REFRESH],
         report: Some(|storage| Box::pin(report(storage))),
         login_role: Some(|storage, fields, chain| Box::pin(login_role(storage, fields, chain))),
     }),

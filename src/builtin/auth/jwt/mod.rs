@@ -35,7 +35,7 @@ pub const BACKEND: Backend = Backend {
                 oidc_state::keep_used(compare_roles(it, "role/", "role/").await?).await
             })
         },
-        periodic: Some(oidc_state::TIDY),
+        periodic: &[oidc_state::TIDY],
         report: Some(|storage| Box::pin(report(storage))),
         login_role: Some(|storage, fields, _| Box::pin(role_name(storage, fields))),
     }),

@@ -31,7 +31,7 @@ pub const BACKEND: Backend = Backend {
     class: Class::Auth(AuthMethod {
         renew: |storage, token| Box::pin(renew(storage, token)),
         rollback: |it| Box::pin(super::rollback::compare_roles(it, "role/", "role/")),
-        periodic: None,
+        periodic: &[],
         report: None,
         login_role: Some(|_, fields, _| {
             Box::pin(async move { Ok(fields.text("role").unwrap_or_default()) })

@@ -26,7 +26,7 @@ pub const BACKEND: Backend = Backend {
     class: Class::Auth(AuthMethod {
         renew: |storage, token| Box::pin(renew(storage, token)),
         rollback: |it| Box::pin(compare_folder(it, "user", ("user/", "users/"))),
-        periodic: None,
+        periodic: &[],
         report: None,
         login_role: None,
     }),

@@ -32,7 +32,7 @@ pub const BACKEND: Backend = Backend {
     versions: &[""],
     level: 5,
     class: Class::Secrets(SecretsEngine {
-        periodic: Some(rotation::PERIODIC),
+        periodic: &[rotation::PERIODIC],
         leases: Some(credentials::LEASES),
         report: Some(|storage| Box::pin(report(storage))),
         external: Some(rollback::EXTERNAL),

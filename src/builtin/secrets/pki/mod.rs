@@ -42,7 +42,7 @@ pub const BACKEND: Backend = Backend {
     level: 5,
     class: Class::Secrets(SecretsEngine {
         upgrade: None,
-        periodic: Some(tidy::PERIODIC),
+        periodic: &[tidy::PERIODIC],
         leases: Some(revocation::LEASES),
         report: Some(|storage| Box::pin(report(storage))),
         external: Some(rollback::EXTERNAL),

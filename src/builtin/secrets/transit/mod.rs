@@ -22,7 +22,7 @@ pub const BACKEND: Backend = Backend {
     versions: &[""],
     level: 5,
     class: Class::Secrets(SecretsEngine {
-        periodic: Some(lifecycle::AUTO_ROTATION),
+        periodic: &[lifecycle::AUTO_ROTATION],
         report: Some(|storage| Box::pin(key::report(storage))),
         external: Some(rollback::EXTERNAL),
         ..SecretsEngine::PLAIN

@@ -17,14 +17,23 @@ const POLL: Duration = Duration::from_secs(1);
 
 pub(crate) struct Scheduler {
     storage: Arc<Storage>,
-    /// The UUIDs of the mounts whose next round is due early.
-    wanted: Mutex<BTreeSet<String>>,
+    /// The work whose next round is due early.
+    wanted: Mutex<BTreeSet<WorkId>>,
     signal: Arc<Notify>,
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// The last round of each mount, by UUID, and when it began.
-type Rounds = HashMap<String, (AbortOnDropHandle<()>, Instant)>;
+/// A mount's UUID, and a position in its backend's list of periodic work.
+type WorkId = (String, usize);
+
+/// The last round of each work, and when it began.
+type Rounds = HashMap<WorkId, (AbortOnDropHandle<()>, Instant)>;
+
+fn work_of(mount: &StoredMount) -> impl Iterator<Item = (WorkId, &'static Periodic)> {
+    let all = mount.entry.backend().map_or(&[][..], |it| it.periodic());
+    let id = |index| (mount.entry.uuid().to_owned(), index);
+    (0..).map(id).zip(all)
+}
 
 impl Scheduler {
     pub(crate) fn new(storage: &Arc<Storage>) -> Arc<Self> {
@@ -45,7 +54,7 @@ impl Scheduler {
     }
 
     pub(crate) fn hasten(&self, mount: &StoredMount) {
-        lock(&self.wanted).insert(mount.entry.uuid().to_owned());
+        lock(&self.wanted).extend(work_of(mount).map(|(id, _)| id));
         self.signal.notify_one();
     }
 
@@ -53,17 +62,13 @@ impl Scheduler {
         let table = MountTable::read(&self.storage.local_session().await?).await?;
         let mut before = std::mem::take(rounds);
         for mount in table.all().filter(|mount| !mount.entry.is_tainted()) {
-            let Some(periodic) = mount.entry.backend().and_then(|it| it.periodic()) else {
-                continue;
-            };
-            let uuid = mount.entry.uuid();
-            let last = before.remove_entry(uuid).filter(|(_, (round, begun))| {
-                !round.is_finished()
-                    || (!lock(&self.wanted).remove(uuid) && begun.elapsed() < periodic.interval)
-            });
-            let (uuid, round) =
-                last.unwrap_or_else(|| (uuid.to_owned(), self.begin(mount, periodic)));
-            rounds.insert(uuid, round);
+            for (id, work) in work_of(mount) {
+                let last = before.remove(&id).filter(|(round, begun)| {
+                    !round.is_finished()
+                        || (!lock(&self.wanted).remove(&id) && begun.elapsed() < work.interval)
+                });
+                rounds.insert(id, last.unwrap_or_else(|| self.begin(mount, work)));
+            }
         }
         Ok(())
     }
