@@ -87,10 +87,13 @@ def test_every_tokenless_route_withstands_a_flood(tmp_path, provider):
         cert = Mount(cluster, "cert")
         cert.put("/sys/mounts/pki", type="pki")
         cert.put("/pki/root/generate/internal", common_name="Root", issuer_name="r", key_type="ec")
+        cert.put("/sys/mounts/ssh", type="ssh")
+        cert.put("/ssh/issuers/import/r", key_type="ed25519")
         node, token = cluster.await_active(), cluster.root_token
         operations = sorted(tokenless_operations(node, token))
         assert {("POST", f"{it.path}/{it.login_path}") for it in mounts} < set(operations)
         assert {("POST", f"{cert.path}/login"), ("POST", "pki/ocsp")} < set(operations)
+        assert {("GET", "ssh/krl"), ("GET", "ssh/issuer/r/public_key")} < set(operations)
         since, memory = node.request("GET", "sys/leader").json()["active_time"], Memory(node)
         for method, path in operations:
             own = [mount for mount in mounts if path.startswith(f"{mount.path}/")]
@@ -118,11 +121,18 @@ def costly_engine_requests(root):
     root.put("transit/keys/rsa", type="rsa-4096")
     path, _ = authority(root, key_type="rsa", key_bits=4096)
     root.put(f"{path}/roles/rsa", allow_any_name=True, key_bits=4096, ttl="1h", no_store=True)
+    root.put("sys/mounts/ssh", type="ssh")
+    key = root.put("ssh/config/ca", key_type="rsa", key_bits=4096)["public_key"]
+    role = {"allow_user_certificates": True, "allowed_users": "*", "allowed_extensions": "*"}
+    root.put("ssh/roles/any", key_type="ca", default_user="a", **role)
+    extensions = {str(number): "" for number in range(4000)}
     return path, [
         ("transit/sign/rsa", {"batch_input": [{"input": ""}] * 1200}),
         ("transit/keys/rsa/rotate", {}),
         (f"{path}/issue/rsa", {"common_name": "a"}),
         (f"{path}/issue/any", {"common_name": "a", "ip_sans": "::1," * 60_000}),
+        ("ssh/issue/any", {"key_type": "rsa", "key_bits": 4096}),
+        ("ssh/sign/any", {"public_key": key, "extensions": extensions}),
         (f"{path}/ocsp", {"req": base64.b64encode(OCSP_REQUEST).decode()}),
     ]
 
