@@ -112,7 +112,7 @@ pub(super) async fn connect(origin: &Origin) -> Result<Box<dyn Stream>, ClientEr
 }
 
 /// Overlaps attempts, so an address that drops packets does not use up the timeout.
-async fn connect_any(mut addresses: impl Iterator<Item = SocketAddr>) -> io::Result<TcpStream> {
+pub async fn connect_any(mut addresses: impl Iterator<Item = SocketAddr>) -> io::Result<TcpStream> {
     let mut attempts = FuturesUnordered::new();
     let mut last = io::Error::other("the name has no addresses");
     loop {

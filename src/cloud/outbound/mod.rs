@@ -5,6 +5,7 @@
 //! and the CLI must not repeat a request, so each of theirs has a connection of its own.
 
 mod body;
+pub mod dns;
 mod environment;
 mod error;
 mod exchange;
@@ -21,7 +22,7 @@ mod verify;
 pub use body::read as read_body;
 pub use environment::Environment;
 pub use error::ClientError;
-pub use exchange::{Stream, dial, exchange, send, send_over};
+pub use exchange::{Stream, connect_any, dial, exchange, send, send_over};
 pub use holdfast_formats::error::chain;
 pub use origin::Origin;
 pub use remote::{Pem, Remote, Tls, Trust};
