@@ -58,6 +58,11 @@ pub(super) async fn serve(
     for &(name, value) in exchange.quota_headers.get().into_iter().flatten() {
         reply.headers_mut().entry(name).or_insert(value.into());
     }
+    for (name, text) in exchange.backend_headers.get().into_iter().flatten() {
+        if let Ok(value) = HeaderValue::from_str(text) {
+            reply.headers_mut().append(*name, value);
+        }
+    }
     if let Some(headers) = cors_headers {
         reply.headers_mut().extend(headers);
     }

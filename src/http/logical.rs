@@ -41,10 +41,14 @@ pub(super) async fn serve(router: &Router, call: Call, arrival: &Arrival) -> Rep
         };
         let request = operation.request(&call, body, arrival.forwarded);
         let served = Uncancelled::new(Arc::clone(&router.vault).serve(request));
-        let method = operation.method;
+        let (method, is_head) = (operation.method, call.method == hyper::Method::HEAD);
         async move {
             let response = match served.await? {
                 Output::Encoded(encoded) => return Ok(reply::encoded(&encoded)),
+                Output::Raw(mut raw) if is_head && raw.status == StatusCode::NO_CONTENT => {
+                    raw.status = StatusCode::OK.as_u16();
+                    return Ok(reply::raw(raw));
+                }
                 Output::Raw(raw) => return Ok(reply::raw(raw)),
                 Output::Leased(response, id, renewable) => {
                     return Ok(reply::leased(response, &id, renewable));
@@ -80,6 +84,9 @@ static RECOVERY_HEADERS: [(HeaderName, &str); 2] = [
     ),
 ];
 const OCSP: &str = "application/ocsp-request";
+/// The one logical path that serves HEAD, with 200 where GET has 204 (RFC 8555, section 7.2). The
+/// request loses its token, so that it reads no secret of that name.
+const ACME_NONCE: &str = "/acme/new-nonce";
 static WRAP_TTL: HeaderName = HeaderName::from_static("x-vault-wrap-ttl");
 
 /// A verb and a query, understood.
@@ -121,6 +128,7 @@ impl Operation {
                 check_patch_type(call)?;
                 Method::Patch
             }
+            "HEAD" if call.path.ends_with(ACME_NONCE) => Method::Read,
             "HEAD" | "OPTIONS" => {
                 let text = "cannot handle internal-only request operation";
                 return Err(refusal(StatusCode::BAD_REQUEST, Some(text)));
@@ -163,7 +171,7 @@ impl Operation {
             path: self.path.clone(),
             query: self.query.clone(),
             body,
-            token: token(&call.headers),
+            token: token(&call.headers).filter(|_| call.method != hyper::Method::HEAD),
             forwarded,
             is_private: call.is_private,
             may_generate_root: call.may_generate_root,

@@ -286,7 +286,7 @@ impl Router {
                 tracing::debug!(%reason, "failed to forward request");
                 None
             }
-            Err(ForwardError::Lost { .. }) if is_read(&call.method) => None,
+            Err(ForwardError::Lost { .. }) if is_read(&call.method) || has_nonce(call) => None,
             Err(error) => Some(reply::errors(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 &[error.to_string()],
@@ -386,6 +386,15 @@ fn other_doer(error: &VaultError) -> Option<Doer> {
 
 fn is_read(method: &Method) -> bool {
     matches!(*method, Method::GET | Method::HEAD) || matches!(method.as_str(), "LIST" | "SCAN")
+}
+
+/// An ACME request takes effect at most once. If it has done so, the client gets `badNonce`, after
+/// which clients try again by themselves.
+fn has_nonce(call: &BufferedCall) -> bool {
+    let media_type = call.headers.get(hyper::header::CONTENT_TYPE);
+    call.uri.path().contains("/acme/")
+        && media_type.is_some_and(|it| it == "application/jose+json")
+        && token(&call.headers).is_none()
 }
 
 /// There is only the root namespace. `None`: the path does not care.

@@ -73,7 +73,15 @@ pub struct Gauge {
 }
 
 /// See [`Report`].
-pub const REPORTED_FOLDERS: [&str; 6] = ["cel", "cert", "config", "policy", "role", "static-role"];
+pub const REPORTED_FOLDERS: [&str; 7] = [
+    "cel",
+    "cert",
+    "config",
+    "policy",
+    "role",
+    "roles",
+    "static-role",
+];
 
 impl SecretsEngine {
     /// An engine that has only routes.

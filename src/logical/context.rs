@@ -72,6 +72,9 @@ pub trait Storage: Send + Sync {
     async fn permit_to_configure(&self) -> Result<Permit, VaultError> {
         self.permit().await
     }
+    /// Fails, naming `feature`, while a cluster member lacks the feature level. Call it on the
+    /// active node, in the write that turns the feature on.
+    fn require_level(&self, level: u32, feature: &str) -> Result<(), VaultError>;
 }
 
 /// The storage folder of [`Storage::password_policy`].
@@ -124,6 +127,8 @@ pub struct Environment {
 pub trait Caller: Send + Sync {
     /// The token's display name.
     fn display_name(&self) -> &str;
+    /// Whether the token belongs to an entity.
+    fn has_entity(&self) -> bool;
     /// Fills in the `{{identity.…}}` templates of `text`; `None` if one does not apply.
     fn expand(&self, text: &str) -> Option<String>;
 }
@@ -233,6 +238,12 @@ impl Context {
         caller.map_or("", |caller| caller.display_name())
     }
 
+    /// See [`Caller::has_entity`].
+    pub fn has_entity(&self) -> bool {
+        let caller = self.environment.caller.as_ref();
+        caller.is_some_and(|caller| caller.has_entity())
+    }
+
     /// See [`Caller::expand`].
     pub fn expand_identity(&self, text: &str) -> Option<String> {
         self.environment.caller.as_ref()?.expand(text)
@@ -284,6 +295,25 @@ impl Context {
             storage.list_page(&format!("{prefix}{folder}"), &page).await
         };
         page_response(storage, prefix, self.list(folder).await?).await
+    }
+
+    /// As [`Self::list_stored`], with what `describe` makes of each entry as its `key_info`.
+    pub async fn list_with_info(
+        &self,
+        prefix: &str,
+        describe: fn(&[u8]) -> Result<Map<String, Value>, VaultError>,
+    ) -> Result<Response, VaultError> {
+        let (mut response, mut info) = (self.list_stored(prefix).await?, Map::new());
+        let fields = response.data.get_or_insert_default();
+        let names = fields.get("keys").and_then(Value::as_array).cloned();
+        for name in names.unwrap_or_default() {
+            let name = name.as_str().unwrap_or_default();
+            if let Some(entry) = self.storage.get(&[prefix, name].concat()).await? {
+                info.insert(name.to_owned(), describe(&entry)?.into());
+            }
+        }
+        fields.insert("key_info".to_owned(), info.into());
+        Ok(response)
     }
 
     /// The value of a query parameter.

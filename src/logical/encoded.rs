@@ -73,6 +73,17 @@ impl Raw {
     }
 }
 
+/// The response of another protocol than Vault's, such as ACME.
+#[derive(Debug)]
+pub struct Foreign {
+    /// The status and the body.
+    pub raw: Raw,
+    /// Further headers, with their names in lowercase. No tuning of the mount is needed for them.
+    pub headers: Vec<(&'static str, String)>,
+    /// The server starts the mount's periodic work after the commit.
+    pub starts_work: bool,
+}
+
 /// A response in any form.
 #[derive(Debug)]
 pub enum Output {

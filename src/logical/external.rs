@@ -6,11 +6,13 @@ use std::sync::Arc;
 use super::{Backend, BoxFuture, Report, Storage, VaultError};
 
 /// The only folders of a secrets engine in which [`Rollback::restored`] has entries.
-pub const COMPARED_FOLDERS: [&str; 7] = [
+pub const COMPARED_FOLDERS: [&str; 9] = [
+    "acme",
     "archive",
     "config",
     "crls",
     "policy",
+    "records",
     "revoked",
     "role",
     "static-role",

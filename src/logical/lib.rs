@@ -35,7 +35,7 @@ pub use context::{
     Permit, SharedBody, Storage,
 };
 pub use declared::{Declared, Remarks};
-pub use encoded::{Encoded, Output, Raw};
+pub use encoded::{Encoded, Foreign, Output, Raw};
 pub use error::{VaultError, bad, malformed};
 pub use events::{Event, EventType};
 pub use external::{COMPARED_FOLDERS, Compare, Consequence, Databases, External, Rollback};

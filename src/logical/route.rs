@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use super::pattern::capture;
 use super::{
-    Body, Context, Declared, Encoded, Grant, Leased, Method, Name, Output, Params, Raw, Response,
-    Schema, Step, Storage, VaultError,
+    Body, Context, Declared, Encoded, Foreign, Grant, Leased, Method, Name, Output, Params, Raw,
+    Response, Schema, Step, Storage, VaultError,
 };
 
 /// A future that owns its data.
@@ -106,6 +106,8 @@ pub enum Reply {
     Defer(Deferred),
     /// A response that is not JSON.
     Raw(Raw),
+    /// The same with headers. The server commits also if its status is an error.
+    Foreign(Box<Foreign>),
     /// A secret with a lease.
     Leased(Box<Leased>),
     /// The server commits, runs the step and those after it, and then sends the response.

@@ -24,6 +24,8 @@ pub struct TestMount {
     pub leases: Vec<Value>,
     /// What the last login was granted.
     pub grant: Option<Box<Grant>>,
+    /// The headers of the last [`Reply::Foreign`].
+    pub headers: Vec<(&'static str, String)>,
     /// The certificates that the client presents.
     pub client_chain: Option<super::ClientChain>,
     backend: &'static Backend,
@@ -38,6 +40,7 @@ impl TestMount {
             entries: Entries::new(),
             leases: Vec::new(),
             grant: None,
+            headers: Vec::new(),
             client_chain: None,
             backend,
             routes: (backend.routes)(),
@@ -135,6 +138,10 @@ impl TestMount {
     async fn finish(&mut self, reply: Reply) -> Result<Output, VaultError> {
         Ok(Output::Decoded(match reply {
             Reply::Raw(raw) => return Ok(Output::Raw(raw)),
+            Reply::Foreign(foreign) => {
+                self.headers = foreign.headers;
+                return Ok(Output::Raw(foreign.raw));
+            }
             Reply::Response(response) | Reply::Tidy(response) => response,
             Reply::Steps(first, response) => self.run(first).await.map(|()| *response)?,
             Reply::Leased(leased) => {
@@ -215,6 +222,10 @@ impl Transaction {
 impl Storage for Transaction {
     async fn permit(&self) -> Result<super::Permit, VaultError> {
         Ok(super::Permit)
+    }
+
+    fn require_level(&self, _: u32, _: &str) -> Result<(), VaultError> {
+        Ok(())
     }
 
     async fn get(&self, key: &str) -> Result<Option<Zeroizing<Vec<u8>>>, VaultError> {

@@ -222,6 +222,13 @@ impl logical::Storage for MountStorage {
         }
     }
 
+    fn require_level(&self, level: u32, feature: &str) -> Result<()> {
+        match &self.server {
+            Some(server) => server.require_level(level, feature),
+            None => internal("this work may not turn on a feature"),
+        }
+    }
+
     async fn permit(&self) -> Result<Permit> {
         match &self.server {
             Some(server) => server.permit(&self.session).await,

@@ -47,14 +47,7 @@ pub(crate) fn unknown_type(kind: &str, is_auth: bool) -> VaultError {
 
 /// Whether clients call `path` of such a mount without a token.
 pub(crate) fn is_public(mount: &MountEntry, path: &str) -> bool {
-    let public: &[&str] = match mount.kind() {
-        _ if mount.table.is_auth() => &["login", "oidc"],
-        "ssh" => &["public_key", "verify"],
-        _ => &[],
-    };
-    path.split('/')
-        .next()
-        .is_some_and(|first| public.contains(&first))
+    mount.table.is_auth() && matches!(path.split('/').next(), Some("login" | "oidc"))
 }
 
 pub(crate) fn described(mount: &MountEntry) -> String {

@@ -9,6 +9,7 @@ use hyper::HeaderMap;
 use serde_json::{Map, Value};
 
 use super::endpoint::Progress;
+use crate::logical::{Foreign, Output};
 use crate::vault::storage::Client;
 
 /// The circumstances of one request. The default has no client address, so it denies every
@@ -28,6 +29,14 @@ impl RequestContext {
         self
     }
 
+    /// Hands a response's headers to the HTTP layer, because `Output` is released and cannot grow.
+    pub(super) fn pass_headers(&self, foreign: Foreign) -> Output {
+        if let Some(exchange) = &self.exchange {
+            exchange.backend_headers.get_or_init(|| foreign.headers);
+        }
+        Output::Raw(foreign.raw)
+    }
+
     pub(super) fn has_header(&self, name: &str) -> bool {
         let exchange = self.exchange.as_ref();
         exchange.is_some_and(|exchange| exchange.headers.contains_key(name))
@@ -43,6 +52,8 @@ pub struct Exchange {
     /// Set once a quota has counted the request: the headers for its response.
     pub quota_headers: OnceLock<Vec<(&'static str, u64)>>,
     pub quota_error: OnceLock<String>,
+    /// The headers that a backend has given its response.
+    pub backend_headers: OnceLock<Vec<(&'static str, String)>>,
     /// The `mount_type` of the response.
     pub mount_type: OnceLock<&'static str>,
     /// The body of a write to an endpoint, for the policy's parameter constraints and the audit.

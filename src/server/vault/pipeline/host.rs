@@ -40,6 +40,10 @@ impl logical::Caller for TokenHolder {
         &self.display_name
     }
 
+    fn has_entity(&self) -> bool {
+        self.identity.is_some()
+    }
+
     fn expand(&self, text: &str) -> Option<String> {
         template::expand(text, self.identity.as_ref())
     }
@@ -85,6 +89,10 @@ async fn finish(call: &Call, storage: &MountStorage, reply: Reply) -> Result<Rep
         Reply::Tidy(response) => {
             pipeline.periodic.hasten(mount);
             Ok(response.into())
+        }
+        Reply::Foreign(foreign) if foreign.starts_work => {
+            pipeline.periodic.hasten(mount);
+            Ok(Reply::Foreign(foreign))
         }
         Reply::Steps(first, response) => {
             let (storage, mount) = (Arc::clone(&call.storage), Arc::clone(mount));

@@ -237,6 +237,7 @@ impl Pipeline {
                 }
                 Reply::Encoded(encoded) => Output::Encoded(encoded),
                 Reply::Raw(raw) => Output::Raw(raw),
+                Reply::Foreign(foreign) => context.pass_headers(*foreign),
                 Reply::Defer(work) => {
                     leave_turn();
                     work.0.await?
