@@ -10,6 +10,7 @@ mod secrets {
     pub mod kv1;
     pub mod kv2;
     pub mod pki;
+    pub mod ssh;
     pub mod transit;
 }
 mod stored;
@@ -17,6 +18,8 @@ mod stored;
 #[doc(hidden)]
 pub use auth::fuzzing;
 use holdfast_logical::{self as logical, Backend, Context, Method, Route};
+#[doc(hidden)]
+pub use secrets::pki::acme::fuzzing::acme as fuzz_acme;
 
 /// Every backend that can be mounted.
 pub static REGISTRY: &[Backend] = &[
@@ -30,6 +33,7 @@ pub static REGISTRY: &[Backend] = &[
     secrets::kv1::BACKEND,
     secrets::kv2::BACKEND,
     secrets::pki::BACKEND,
+    secrets::ssh::BACKEND,
     secrets::transit::BACKEND,
 ];
 

@@ -19,7 +19,10 @@ const ALTERNATIVES: &[(&str, &str)] = &[
         "transit",
         "use `holdfast write`; see `holdfast path-help MOUNT`",
     ),
-    ("ssh", "there is no SSH engine, so use `ssh` itself"),
+    (
+        "ssh",
+        "sign your key with `holdfast write ssh/sign/ROLE`, and then use `ssh` itself",
+    ),
     ("namespace", "separate tenants with mounts and policies"),
     (
         "plugin",

@@ -95,7 +95,7 @@ impl NodeOptions {
             autopilot_is_off: false,
             label: Label {
                 // The feature level is semver build metadata, which autopilot ignores.
-                program: concat!(env!("CARGO_PKG_VERSION"), "+level.6").to_owned(),
+                program: concat!(env!("CARGO_PKG_VERSION"), "+level.7").to_owned(),
                 ..Label::default()
             },
             wal: WalOptions::default(),

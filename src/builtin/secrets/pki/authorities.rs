@@ -107,7 +107,7 @@ fn keep_key(
 
 pub(super) async fn generate_root(cx: Context, is_rotation: bool) -> Result<Reply, VaultError> {
     let (source, format) = (KeySource::of(&cx).await?, Format::of(cx.fields())?);
-    let mut template = Template::new(&cx, (&role_of(&cx)?, true), None, None)?;
+    let mut template = Template::new(&cx, cx.fields(), (&role_of(&cx)?, true), None, None)?;
     template.make_ca(cx.fields(), None)?;
     template.extend(urls::extensions(cx.storage(), None).await?);
     (template.warnings).extend(urls::warning(cx.storage(), None).await?);
@@ -145,7 +145,7 @@ pub(super) async fn generate_root(cx: Context, is_rotation: bool) -> Result<Repl
 
 pub(super) async fn generate_intermediate(cx: Context) -> Result<Reply, VaultError> {
     let (source, format) = (KeySource::of(&cx).await?, Format::of(cx.fields())?);
-    let template = Template::new(&cx, (&role_of(&cx)?, true), None, None)?;
+    let template = Template::new(&cx, cx.fields(), (&role_of(&cx)?, true), None, None)?;
     let is_ca = cx.fields().boolean("add_basic_constraints")? == Some(true);
     let signing = compute(cx.source(), move || {
         let key = source.key()?;
@@ -216,7 +216,7 @@ pub(super) async fn sign_intermediate(cx: Context) -> Result<Reply, VaultError> 
         fields.text("common_name")?.is_empty().into(),
     );
     role.set("use_csr_sans", false.into());
-    let mut template = Template::new(&cx, (&role, true), Some(&csr), None)?;
+    let mut template = Template::new(&cx, cx.fields(), (&role, true), Some(&csr), None)?;
     template.extend(urls::extensions(cx.storage(), Some(&issuer.entry)).await?);
     (template.warnings).extend(urls::warning(cx.storage(), Some(&issuer.entry)).await?);
     if fields.boolean("use_csr_values")? == Some(true) {

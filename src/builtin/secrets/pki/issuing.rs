@@ -148,7 +148,7 @@ async fn run(cx: &Context, role: &Role, csr: Option<Csr>) -> Result<Reply, Vault
         .is_none()
         .then(|| new_key_kind(fields, role))
         .transpose()?;
-    let mut template = Template::new(cx, (role, false), csr.as_ref(), Some(&issuer))?;
+    let mut template = Template::new(cx, fields, (role, false), csr.as_ref(), Some(&issuer))?;
     if !is_default(&asked) && ![&reference, &issuer.entry.id, &issuer.entry.name].contains(&&asked)
     {
         let warning = "Holdfast ignores issuer_ref, because the path or the role names the issuer";

@@ -1,5 +1,6 @@
 //! The PKI engine: certificate authorities that issue and revoke X.509 certificates.
 
+pub(crate) mod acme;
 mod authorities;
 mod certificates;
 mod crl;
@@ -26,13 +27,10 @@ mod usages;
 
 use std::sync::Arc;
 
-use serde_json::json;
 use zeroize::Zeroizing;
 
 use crate::crypto::{Curve, KeyKind, Secret, from_pem};
-use crate::logical::{
-    Backend, Class, Context, Response, SecretsEngine, Storage, VaultError, bad, data, object,
-};
+use crate::logical::{Backend, Class, Context, SecretsEngine, Storage, VaultError, bad};
 use crate::stored::Stored as _;
 use issuers::Named as _;
 
@@ -42,7 +40,7 @@ pub const BACKEND: Backend = Backend {
     level: 5,
     class: Class::Secrets(SecretsEngine {
         upgrade: None,
-        periodic: &[tidy::PERIODIC],
+        periodic: &[tidy::PERIODIC, acme::VALIDATION, acme::EXPIRY],
         leases: Some(revocation::LEASES),
         report: Some(|storage| Box::pin(report(storage))),
         external: Some(rollback::EXTERNAL),
@@ -56,11 +54,7 @@ pub const BACKEND: Backend = Backend {
 const NANOSECONDS: u64 = 1_000_000_000;
 
 async fn report(storage: Arc<dyn Storage>) -> Result<Vec<(String, String)>, VaultError> {
-    let mut found = Vec::new();
-    let acme = storage.get("config/acme").await?.unwrap_or_default();
-    if serde_json::from_slice(&acme).is_ok_and(|it: serde_json::Value| it["enabled"] == true) {
-        found.push(("config/acme".to_owned(), "ACME requests fail".to_owned()));
-    }
+    let mut found = Vec::from_iter(acme::report(&*storage).await?);
     for name in storage.list("cel/role/").await? {
         found.push((
             format!("cel/roles/{name}"),
@@ -102,19 +96,6 @@ fn pem_text(cx: &Context, names: &[&str]) -> Result<Zeroizing<String>, VaultErro
 
 fn pem_blocks(cx: &Context, names: &[&str]) -> Result<Vec<(String, Secret)>, VaultError> {
     from_pem(&pem_text(cx, names)?)
-}
-
-/// `config/acme`, which health checks read.
-async fn read_acme(_: Context) -> Result<Response, VaultError> {
-    Ok(data(object(json!({
-        "enabled": false,
-        "allowed_issuers": ["*"],
-        "allowed_roles": ["*"],
-        "allow_role_ext_key_usage": false,
-        "default_directory_policy": "sign-verbatim",
-        "dns_resolver": "",
-        "eab_policy": "not-required",
-    }))))
 }
 
 /// `bits` of 0 selects the default size.

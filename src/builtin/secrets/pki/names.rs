@@ -396,7 +396,7 @@ fn allows(role: &Role, domains: &[String], name: &str) -> bool {
 }
 
 /// Punycode without any mapping. `None` if the result does not fit into the DNS.
-fn to_ascii(name: &str) -> Option<String> {
+pub(super) fn to_ascii(name: &str) -> Option<String> {
     const NAME_BYTES_MAX: usize = 253;
     let label = |label: &str| {
         let label = match label.strip_prefix("xn--") {
@@ -418,7 +418,7 @@ fn to_ascii(name: &str) -> Option<String> {
     (ascii.len() <= NAME_BYTES_MAX).then_some(ascii)
 }
 
-fn is_host(name: &str) -> bool {
+pub(super) fn is_host(name: &str) -> bool {
     name.split('.').all(is_label)
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::acme;
 use super::certificates::CERTIFICATES;
 use super::crl::{self, CONFIG, Config, STATE, State};
 use super::issuers::{DEFAULT_ISSUER, DEFAULT_KEY, ISSUERS, Issuer, KEYS, Key, Named as _};
@@ -41,6 +42,7 @@ async fn compare(mut rollback: Rollback) -> Result<Rollback, VaultError> {
         crl::note_change(&*rollback.restored);
     }
     keep_keys(&mut rollback).await?;
+    acme::keep_accounts(&mut rollback).await?;
     Ok(rollback)
 }
 

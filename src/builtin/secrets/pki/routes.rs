@@ -5,29 +5,14 @@ use serde_json::json;
 use super::certificates::{self, CERTIFICATES};
 use super::issuers::{Issuer, Key};
 use super::revocation::{self, REVOKED};
-use super::{authorities, crl, issuing, management, ocsp, role, schemas, tidy, urls};
+use super::{acme, authorities, crl, issuing, management, ocsp, role, schemas, tidy, urls};
 use crate::logical::{Access, Body, Context, Method, Name, Route, Schema};
 use crate::unsupported;
 
 type Routes = Vec<Route<Context>>;
 
 pub(super) fn all() -> Routes {
-    let acme = [
-        "acme/{*rest}",
-        "roles/{name}/acme/{*rest}",
-        "issuer/{name}/acme/{*rest}",
-        "issuer/{name}/roles/{*rest}",
-    ];
-    let acme = unsupported("ACME", &acme)
-        .into_iter()
-        .map(|it| it.access(Access::Unauthenticated));
     let others = [
-        Vec::from_iter(unsupported("ACME", &["config/acme"]).into_iter().map(|it| {
-            it.read("pki-read-acme-configuration", "Read that ACME is disabled.")
-                .returns(Schema::OBJECT)
-                .run(super::read_acme)
-        })),
-        unsupported("ACME", &["eab", "eab/{*id}"]),
         unsupported("CEL roles", &["cel/{*rest}"]),
         unsupported(
             "signing CRLs from input",
@@ -54,7 +39,7 @@ pub(super) fn all() -> Routes {
         .into_iter()
         .chain(others)
         .flatten()
-        .chain(acme)
+        .chain(acme::routes())
         .collect()
 }
 

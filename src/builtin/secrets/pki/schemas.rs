@@ -72,8 +72,8 @@ const TIDYING: &str = "
     tidy_invalid_certs                     boolean            Ignored: it keeps what it cannot parse.
     tidy_revoked_cert_issuer_associations  boolean            Ignored: each CRL build finds the issuers.
     tidy_move_legacy_ca_bundle             boolean            Ignored: the old bundle stays in place.
-    tidy_acme                              boolean            Ignored: it does not serve ACME.
-    acme_account_safety_buffer             duration=2592000   Ignored: it does not serve ACME.
+    tidy_acme                              boolean            Delete expired ACME orders and old binding keys. Revoke idle accounts, and later delete them.
+    acme_account_safety_buffer             duration=2592000   How long such a key lasts, and such an account before each of the two steps.
     page_size                              integer=1000       Ignored: a step takes 256 entries.
     pause_duration                         duration=0s        Ignored: requests run between the steps.";
 const REVOKED: &str = "

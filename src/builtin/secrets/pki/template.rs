@@ -42,15 +42,16 @@ pub(super) struct Template {
 }
 
 impl Template {
-    /// Checks the request against `role`. `limit` is the issuer, if it limits the expiry.
+    /// Checks `fields` against `role`. `limit` is the issuer, if it limits the expiry.
     pub(super) fn new(
         cx: &Context,
+        fields: Fields<'_>,
         (role, is_ca): (&Role, bool),
         csr: Option<&Csr>,
         limit: Option<&Authority>,
     ) -> Result<Self, VaultError> {
         csr.map(|csr| csr.check_key(role)).transpose()?;
-        let mut names = Names::requested(cx.fields(), role, csr)?;
+        let mut names = Names::requested(fields, role, csr)?;
         names.check(cx, role)?;
         if role.flag(VERBATIM) {
             names.keep_verbatim();
@@ -68,14 +69,14 @@ impl Template {
             extensions.push(extension(true, &constraints).map_err(invalid)?);
         }
         let (start, end) = (
-            not_before(cx, role, csr.is_some())?,
-            not_after(cx, role, limit, &mut warnings)?,
+            not_before(cx, fields, role, csr.is_some())?,
+            not_after(cx, fields, role, limit, &mut warnings)?,
         );
         if end <= start {
             return bad("the certificate's Not Before is not earlier than its Not After");
         }
         if let Some(csr) = csr.filter(|_| !is_ca && !role.flag(VERBATIM)) {
-            warnings.extend(Names::overridden(cx.fields(), role, csr)?);
+            warnings.extend(Names::overridden(fields, role, csr)?);
         }
         Ok(Self {
             subject: Any::encode_from(&subject).map_err(invalid)?,
@@ -269,7 +270,12 @@ fn time_of(name: &str, text: &str) -> Result<SystemTime, VaultError> {
     )
 }
 
-fn not_before(cx: &Context, role: &Role, has_csr: bool) -> Result<SystemTime, VaultError> {
+fn not_before(
+    cx: &Context,
+    fields: Fields<'_>,
+    role: &Role,
+    has_csr: bool,
+) -> Result<SystemTime, VaultError> {
     let backdated = |seconds| {
         cx.now()
             .checked_sub(Duration::from_secs(seconds))
@@ -277,17 +283,16 @@ fn not_before(cx: &Context, role: &Role, has_csr: bool) -> Result<SystemTime, Va
     };
     let (seconds, asked) = (
         role.seconds("not_before_duration"),
-        cx.fields().text("not_before")?,
+        fields.text("not_before")?,
     );
     let usual = backdated(if seconds == 0 { 30 } else { seconds });
     let start = match role.text("not_before_bound") {
         _ if !role.text("not_before").is_empty() => time_of("not_before", role.text("not_before"))?,
-        "forbid" if cx.fields().has("not_before") => {
+        "forbid" if fields.has("not_before") => {
             return bad("not_before_bound forbids not_before");
         }
         "duration"
-            if cx.fields().has("not_before")
-                && time_of("not_before", &asked)? < backdated(seconds) =>
+            if fields.has("not_before") && time_of("not_before", &asked)? < backdated(seconds) =>
         {
             return bad("not_before is earlier than not_before_duration allows");
         }
@@ -300,11 +305,12 @@ fn not_before(cx: &Context, role: &Role, has_csr: bool) -> Result<SystemTime, Va
 
 fn not_after(
     cx: &Context,
+    fields: Fields<'_>,
     role: &Role,
     issuer: Option<&Authority>,
     warnings: &mut Vec<String>,
 ) -> Result<SystemTime, VaultError> {
-    let (fields, bound, now) = (cx.fields(), role.text("not_after_bound"), cx.now());
+    let (bound, now) = (role.text("not_after_bound"), cx.now());
     let first = |choices: &[u64]| choices.iter().copied().find(|it| 0 < *it).unwrap_or(0);
     let wanted = first(&[
         fields.seconds("ttl")?,

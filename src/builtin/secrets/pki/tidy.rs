@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
+use super::acme::{Rules, Sweep};
 use super::certificates::CERTIFICATES;
 use super::revocation::{REVOKED, Revocation};
 use super::{NANOSECONDS, crl};
@@ -21,6 +22,9 @@ use crate::stored::{Stored, is_in_future, parse_time, time_text};
 const AUTO_TIDY: &str = "config/auto-tidy";
 const STATUS: &str = "config/tidy-status";
 const ENTRIES_PER_STEP: usize = 256;
+const ACCOUNT_BUFFER: u64 = 30 * 86_400 * NANOSECONDS;
+/// The position once the certificates and revocations are done.
+const ACME: &str = "acme/";
 
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(default)]
@@ -28,10 +32,12 @@ struct Settings {
     enabled: bool,
     tidy_cert_store: bool,
     tidy_revoked_certs: bool,
+    tidy_acme: bool,
     /// This and the other durations are in nanoseconds.
     interval_duration: u64,
     safety_buffer: u64,
     revoked_safety_buffer: Option<u64>,
+    acme_account_safety_buffer: u64,
     #[serde(flatten)]
     other: Map<String, Value>,
 }
@@ -42,9 +48,11 @@ impl Default for Settings {
             enabled: false,
             tidy_cert_store: false,
             tidy_revoked_certs: false,
+            tidy_acme: false,
             interval_duration: 12 * 3600 * NANOSECONDS,
             safety_buffer: 72 * 3600 * NANOSECONDS,
             revoked_safety_buffer: None,
+            acme_account_safety_buffer: ACCOUNT_BUFFER,
             other: Map::new(),
         }
     }
@@ -60,6 +68,7 @@ struct Status {
     position: String,
     cert_store_deleted_count: u64,
     revoked_cert_deleted_count: u64,
+    acme: Sweep,
 }
 
 impl Stored for Settings {
@@ -88,13 +97,25 @@ impl Settings {
         self.interval_duration = span("interval_duration")?.unwrap_or(self.interval_duration);
         self.safety_buffer = span("safety_buffer")?.unwrap_or(self.safety_buffer);
         self.revoked_safety_buffer = span("revoked_safety_buffer")?.or(self.revoked_safety_buffer);
+        self.tidy_acme = fields.boolean("tidy_acme")?.unwrap_or(self.tidy_acme);
+        self.acme_account_safety_buffer =
+            span("acme_account_safety_buffer")?.unwrap_or(self.account_buffer());
         Ok(())
+    }
+
+    /// A server from before ACME has stored 0.
+    fn account_buffer(&self) -> u64 {
+        Some(self.acme_account_safety_buffer)
+            .filter(|it| 0 < *it)
+            .unwrap_or(ACCOUNT_BUFFER)
     }
 
     fn shown(&self) -> Map<String, Value> {
         object(json!({
             "tidy_cert_store": self.tidy_cert_store,
             "tidy_revoked_certs": self.tidy_revoked_certs,
+            "tidy_acme": self.tidy_acme,
+            "acme_account_safety_buffer": self.account_buffer() / NANOSECONDS,
             "safety_buffer": self.safety_buffer / NANOSECONDS,
             "revoked_safety_buffer": self.revoked_safety_buffer.unwrap_or(self.safety_buffer) / NANOSECONDS,
         }))
@@ -151,7 +172,10 @@ fn next_page() -> Step {
             }
             status = Status::new(settings, now);
         }
-        tidy_page(&*storage, &mut status, now).await?;
+        match status.position == ACME {
+            true => tidy_acme_page(&*storage, &mut status, now).await?,
+            false => tidy_page(&*storage, &mut status, now).await?,
+        }
         status.put(&*storage, STATUS);
         storage.begin_removal();
         Ok(vec![if status.is_running() {
@@ -213,7 +237,23 @@ async fn tidy_page(
     match names.last() {
         Some(last) => status.position = format!("{folder}{last}"),
         None if is_in_store => REVOKED.clone_into(&mut status.position),
+        None if settings.tidy_acme => ACME.clone_into(&mut status.position),
         None => status.time_finished = Some(time_text(now)),
+    }
+    Ok(())
+}
+
+async fn tidy_acme_page(
+    storage: &dyn Storage,
+    status: &mut Status,
+    now: SystemTime,
+) -> Result<(), VaultError> {
+    let rules = Rules {
+        order_buffer: Duration::from_nanos(status.settings.safety_buffer),
+        account_buffer: Some(Duration::from_nanos(status.settings.account_buffer())),
+    };
+    if status.acme.step(storage, &rules, now).await? {
+        status.time_finished = Some(time_text(now));
     }
     Ok(())
 }
@@ -244,9 +284,16 @@ pub(super) async fn status(cx: Context) -> Result<Response, VaultError> {
         _ => "Finished",
     };
     let mut shown = object(json!(status));
-    shown.retain(|name, _| !["settings", "position"].contains(&name.as_str()));
+    shown.retain(|name, _| !["settings", "position", "acme"].contains(&name.as_str()));
     shown.extend(status.settings.shown());
-    shown.extend(object(json!({"state": state, "error": null})));
+    shown.extend(object(json!({
+        "state": state,
+        "error": null,
+        "total_acme_account_count": status.acme.accounts,
+        "acme_account_revoked_count": status.acme.revoked_accounts,
+        "acme_account_deleted_count": status.acme.deleted_accounts,
+        "acme_orders_deleted_count": status.acme.deleted_orders,
+    })));
     Ok(data(shown))
 }
 
@@ -256,8 +303,12 @@ pub(super) async fn configure(cx: Context) -> Result<Response, VaultError> {
         .unwrap_or_default();
     if cx.method() == Method::Update {
         settings.update(cx.fields())?;
-        if settings.enabled && !settings.tidy_cert_store && !settings.tidy_revoked_certs {
-            return bad("enable tidy_cert_store or tidy_revoked_certs too");
+        if settings.enabled
+            && !settings.tidy_cert_store
+            && !settings.tidy_revoked_certs
+            && !settings.tidy_acme
+        {
+            return bad("enable tidy_cert_store, tidy_revoked_certs or tidy_acme too");
         }
         settings.put(cx.storage(), AUTO_TIDY);
     }

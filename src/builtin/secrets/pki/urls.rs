@@ -95,6 +95,17 @@ impl Urls {
     }
 }
 
+/// The mount's own URL, with which those of ACME begin.
+pub(super) async fn cluster_path(storage: &dyn Storage) -> Result<String, VaultError> {
+    let cluster = Cluster::get_cached(storage, CLUSTER)
+        .await?
+        .unwrap_or_default();
+    match cluster.path.is_empty() {
+        true => bad(format!("ACME needs the mount's URL: set path at {CLUSTER}")),
+        false => Ok(cluster.path.clone()),
+    }
+}
+
 /// The warning for a new CA, unless the mount or `issuer` has URLs.
 pub(super) async fn warning(
     storage: &dyn Storage,

@@ -1,0 +1,60 @@
+//! Encodes and signs a certificate (OpenSSH's `PROTOCOL.certkeys`).
+//!
+//! The builder of `ssh-key` is not used, because with debug assertions it verifies each signature
+//! with a second provider of cryptography.
+
+use ssh_key::certificate::OptionsMap;
+use ssh_key::encoding::{self, Encode as _};
+
+use super::keys::{PublicKey, Signer};
+use crate::crypto::{Hash, failed, random, to_base64};
+use crate::logical::VaultError;
+
+/// What a certificate says about a key. Its times are seconds since 1970.
+pub(super) struct Content {
+    pub(super) serial: u64,
+    pub(super) is_host: bool,
+    pub(super) key_id: String,
+    pub(super) principals: Vec<String>,
+    pub(super) valid_after: u64,
+    pub(super) valid_before: u64,
+    pub(super) critical_options: OptionsMap,
+    pub(super) extensions: OptionsMap,
+}
+
+impl Content {
+    /// The text of a `-cert.pub` file.
+    pub(super) fn sign(
+        &self,
+        key: &PublicKey,
+        signer: &Signer,
+        rsa_hash: Hash,
+    ) -> Result<String, VaultError> {
+        let name = key.data.algorithm().to_certificate_type();
+        let encoded = self.encode(&name, key, &signer.public);
+        let mut bytes = encoded.map_err(failed("encode a certificate"))?;
+        let signature = signer.sign(rsa_hash, &bytes)?;
+        (signature.encode(&mut bytes)).map_err(failed("encode a certificate"))?;
+        Ok(format!("{name} {}\n", to_base64(bytes)))
+    }
+
+    fn encode(&self, name: &str, key: &PublicKey, issuer: &PublicKey) -> encoding::Result<Vec<u8>> {
+        const NONCE_BYTES: usize = 32;
+        const RESERVED: &str = "";
+        let mut out = Vec::with_capacity(2048);
+        name.encode(&mut out)?;
+        random(NONCE_BYTES).encode(&mut out)?;
+        out.extend(&key.blob[key.data.algorithm().as_str().encoded_len()?..]);
+        self.serial.encode(&mut out)?;
+        (1 + u32::from(self.is_host)).encode(&mut out)?;
+        self.key_id.encode(&mut out)?;
+        self.principals.encode(&mut out)?;
+        self.valid_after.encode(&mut out)?;
+        self.valid_before.encode(&mut out)?;
+        self.critical_options.encode(&mut out)?;
+        self.extensions.encode(&mut out)?;
+        RESERVED.encode(&mut out)?;
+        issuer.blob.encode(&mut out)?;
+        Ok(out)
+    }
+}
