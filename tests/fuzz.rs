@@ -25,7 +25,7 @@ use holdfast_consensus::raft::message::{AppendResult, Message};
 
 type Target = (&'static str, fn(&[u8]));
 
-const TARGETS: [Target; 24] = [
+const TARGETS: [Target; 25] = [
     ("frame", targets::frame),
     ("message", targets::message),
     ("entry", targets::entry),
@@ -48,6 +48,7 @@ const TARGETS: [Target; 24] = [
     ("form", targets::form),
     ("jwt", targets::jwt),
     ("jwks", targets::jwks),
+    ("acme", targets::acme),
     ("replication", targets::replication),
     ("seal", targets::seal),
 ];

@@ -33,6 +33,7 @@ use holdfast_consensus::raft::message::Message;
 
 pub use address::address;
 pub use form::form;
+pub use holdfast_builtin::fuzz_acme as acme;
 pub use holdfast_builtin::fuzzing::{jwks, jwt};
 pub use holdfast_storage::snapshot::fuzzing::table;
 pub use join::join;
