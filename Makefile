@@ -272,7 +272,7 @@ clients-collect: venv
 venv: $(VENV)/installed
 
 tools: system-tools $(VENV)/installed $(NODE_VAULT) $(OIDC_PROVIDER) $(AZURITE) $(VAULTRS) $(MARIADB_PLUGINS)
-tools: $(TOOLS)/nginx/found $(TOOLS)/haproxy/found
+tools: $(patsubst %,$(TOOLS)/%/found,nginx haproxy openssh-server libnss-wrapper lego)
 
 # clippy runs within the build, so that the dependencies are compiled once.
 $(VAULTRS): $(wildcard tests/vaultrs/Cargo.* tests/vaultrs/src/*.rs)
@@ -319,7 +319,7 @@ dr-runbook: server $(VENV)/installed $(TOOLS)/vault/bin/vault
 .PHONY: vault
 vault: server $(VENV)/installed $(TOOLS)/vault/bin/vault
 	IMPORT_SOURCE=vault PATH=$(CURDIR)/$(TOOLS)/vault/bin:$$PATH \
-	    $(PYTEST) $(patsubst %,tests/clients/test_%.py,import real_vault moved_engines)
+	    $(PYTEST) $(patsubst %,tests/clients/test_%.py,import real_vault moved_engines moved_ssh)
 
 $(TOOLS)/vault/bin/vault:
 	micromamba create -y -p $(CURDIR)/$(TOOLS)/vault --override-channels -c conda-forge vault=2.0.1 jq
@@ -476,7 +476,7 @@ bench-sick: server $(VENV)/installed $(ETCD)
 	PATH=$(abspath $(dir $(ETCD))):$$PATH PYTHONPATH=tests/clients \
 	    $(VENV)/bin/python tests/bench/sick.py $(SICK) | tee target/sick.md
 
-## Transit and PKI beside OpenBao, and the cost of archiving changes. Both need wrk.
+## Transit, PKI and SSH beside OpenBao, and the cost of archiving changes. Both need wrk.
 .PHONY: bench-engines bench-archiving
 bench-engines bench-archiving: bench-%: server $(VENV)/installed
 	PYTHONPATH=tests/clients $(VENV)/bin/python tests/bench/$*.py | tee target/$*.md
@@ -689,7 +689,7 @@ $(TOOLS)/prometheus/usr/bin/promtool:
 $(MARIADB_PLUGINS): | system-tools
 	$(call unpack,mariadb-server)
 
-# A proxy that is not installed is unpacked, with the libraries that it lacks.
+# A program that is not installed is unpacked, with the libraries that it lacks.
 $(TOOLS)/%/found: | system-tools
 	mkdir -p $(@D)
 	PATH=$$PATH:/usr/sbin command -v $* || ($(call unpack,$*,$$(apt-get install --simulate \

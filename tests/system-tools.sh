@@ -7,6 +7,7 @@ programs=(cc:gcc git:git) toolchain=(cargo) scope=${1:-}
 if [[ $scope != --basic ]]; then
     programs+=(node:nodejs npm:npm openssl:openssl pgbouncer:pgbouncer xz:xz-utils
         mariadbd:mariadb-server-core mariadb:mariadb-client-core
+        ssh:openssh-client ssh-keygen:openssh-client curl:curl
         chromium:chromium chromedriver:chromium-driver dpkg-deb:dpkg strip:binutils)
     toolchain+=(cargo-clippy rustfmt)
 fi

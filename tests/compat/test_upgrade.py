@@ -405,3 +405,19 @@ def test_tables_wait_for_all_and_snapshots_go_both_ways(release, tmp_path, use):
         done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
         assert done.returncode != 0 and "version 3" in done.stderr
         assert {it for it in files if it.suffix != ".tmp"} <= set(first.data.glob("snapshots/*"))
+
+
+@pytest.mark.parametrize("release", [FOURTH])
+def test_ssh_engine_waits_for_all(release, tmp_path, use):
+    with running(Cluster(tmp_path)) as cluster:
+        use("old")
+        cluster.form(1, 1)
+        use("new")
+        for node in cluster.nodes:
+            if node is cluster.nodes[-1]:
+                assert node.name in replicas.refusal(cluster, "sys/mounts/ssh", type="ssh")
+            node.stop()
+            node.start().unseal(cluster.keys)
+            lead(cluster, node)
+        mount = ("PUT", "sys/mounts/ssh", cluster.root_token)
+        await_that("the mount", lambda: node.request(*mount, json={"type": "ssh"}).ok)
