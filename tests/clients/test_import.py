@@ -169,9 +169,10 @@ def test_refusals_change_neither_side(source, fresh_cluster, tmp_path):
 
     assert "do not open" in refused(keys=target.keys[:3])
     assert "unseal key 2 of 3 is missing" in refused(keys=source.keys[:1])
-    post(source, "sys/mounts/ssh", type="ssh")
+    post(source, "sys/mounts/totp", type="totp")
     output = refused()
-    assert 'not supported: ssh secrets engine "ssh/"' in output and "-allow-unsupported" in output
+    assert 'not supported: totp secrets engine "totp/"' in output
+    assert "-allow-unsupported" in output
     target.mount_kv("precious")
     assert "including precious/" in refused("-allow-unsupported")
     clients = Clients(source.root_token)

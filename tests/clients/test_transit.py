@@ -214,7 +214,7 @@ def test_overdue_key_rotates_by_itself(cluster):
 def test_errors_name_what_is_not_supported(cluster):
     root = root_of(cluster)
     assert "key import" in root.send("GET", f"{mount(root, 'transit')}/wrapping_key").text
-    assert "kv, pki, transit" in root.send("PUT", "sys/mounts/ssh", {"type": "ssh"}).text
+    assert "kv, pki, ssh, transit" in root.send("PUT", "sys/mounts/totp", {"type": "totp"}).text
 
 
 def test_archive_that_is_ahead_of_its_key_loses_no_version(cluster):
