@@ -9,7 +9,7 @@ from servers import Cluster
 
 pytestmark = pytest.mark.beyond_openbao("it is the other side of the comparison")
 
-ENGINES = {"transit": {}, "pki": {}, "database": {}, "kv": {}, "kv2": {"version": "2"}}
+ENGINES = {"transit": {}, "pki": {}, "ssh": {}, "database": {}, "kv": {}, "kv2": {"version": "2"}}
 LOGINS = ("userpass", "approle", "jwt", "kubernetes", "cert")
 AREAS = ("sys", "identity", "cubbyhole", *ENGINES, "auth/token", *(f"auth/{it}" for it in LOGINS))
 UNITS = {"s": 1, "m": 60, "h": 3600}

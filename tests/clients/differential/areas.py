@@ -14,6 +14,8 @@ MACHINE_ROLES = {
     "jwt": {"role_type": "jwt", "user_claim": "sub", "bound_subject": "a"},
     "kubernetes": {"bound_service_account_names": "a", "bound_service_account_namespaces": "a"},
 }
+SSH_ROLE = {"key_type": "ca", "allow_user_certificates": True}
+SSH_KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIDKGM1lJC3W+gP6qvHZtWtg0P2kmzosQxZTSMvJfRdRj"
 BELOW_APPROLE = """role-id policies token-ttl secret-id secret-id/lookup secret-id/destroy
     secret-id-accessor/lookup custom-secret-id"""
 
@@ -91,13 +93,26 @@ AREAS = {
         )
         for kind, role in MACHINE_ROLES.items()
     },
+    "ssh": Area(
+        below("ssh", "roles roles/admin roles/new roles/a@b sign/admin sign/new issue/admin")
+        + below("ssh", "public_key issuers issuer/default/public_key"),
+        [
+            SSH_ROLE | {"allowed_users": "x"},
+            {"key_type": "ed25519", "valid_principals": "admin"},
+            {"key_type": "ed25519", "public_key": SSH_KEY, "valid_principals": "x"},
+            {"key_type": "ed25519", "public_key": SSH_KEY, "valid_principals": "admin"},
+        ],
+        "ssh/roles/",
+        {"admin": SSH_ROLE | {"allowed_users": "admin"}},
+        ("allowed_users",),
+    ),
     "mounts": Area(
         below("sys/mounts", ". prod prod/tune new"),
         [{"type": "kv"}, {"description": "x"}],
         "sys/mounts/",
         {"prod": {"type": "kv"}},
         ("type", "description"),
-        ("sys", "identity", "cubbyhole", "kv"),
+        ("sys", "identity", "cubbyhole", "kv", "ssh"),
     ),
     "auth methods": Area(
         below("sys/auth sys/mounts/auth", "prod prod/tune new") + ["sys/auth"],

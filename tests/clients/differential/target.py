@@ -38,6 +38,8 @@ class Target:
         self.admin("PUT", "sys/mounts/kv", {"type": "kv"})
         self.admin("PUT", "sys/mounts/kv2", {"type": "kv-v2"})
         await_that("the mount to start", lambda: self.admin("GET", "kv2/config"))
+        self.admin("PUT", "sys/mounts/ssh", {"type": "ssh"})
+        self.admin("PUT", "ssh/config/ca", {"key_type": "ed25519"})
         for path in ("userpass", "people"):
             self.admin("PUT", f"sys/auth/{path}", {"type": "userpass"})
         for kind in MACHINE_ROLES:
@@ -179,4 +181,6 @@ def disclosed(request: Request, reply: dict) -> dict:
         effect["data"] = {key: data[key] for key in AREAS[request.area].fields if key in data}
     # OpenBao also wraps an empty list, and the servers attach different warnings to writes.
     is_comparable = request.method == "GET" and request.query not in ("list=true", "scan=true")
+    # Only OpenBao wraps a public key, which is not JSON and needs no token.
+    is_comparable &= not unquote(request.path).endswith("/public_key")
     return {**effect, "wrapped": is_comparable and bool(reply.get("wrap_info"))}
