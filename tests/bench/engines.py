@@ -1,4 +1,4 @@
-"""Transit and PKI beside OpenBao. The servers take turns, and each figure is a median."""
+"""Transit, PKI and SSH beside OpenBao. The servers take turns, and each figure is a median."""
 
 import base64
 import contextlib
@@ -10,12 +10,22 @@ from servers import Cluster
 TURNS, SECONDS, CLIENTS = 5, 2, 64
 PLAINTEXT = base64.b64encode(b"x" * 256).decode()
 NAME = {"common_name": "a.example.com", "ttl": "1h"}
+SSH_KEY = {
+    "public_key": "ssh-ed25519 "
+    "AAAAC3NzaC1lZDI1NTE5AAAAIDKGM1lJC3W+gP6qvHZtWtg0P2kmzosQxZTSMvJfRdRj"
+}
+SSH_ROLE = {"key_type": "ca", "allow_user_certificates": True, "ttl": "1h"}
+SSH_ROLE |= {"allowed_users": "alice", "default_user": "alice"}
 WORKLOADS: dict[str, Call] = {
     "Encrypt 256 B, AES-256-GCM": ("PUT", "/v1/transit/encrypt/aes", {"plaintext": PLAINTEXT}),
     "Sign, ECDSA P-256": ("PUT", "/v1/transit/sign/ec", {"input": PLAINTEXT}),
     "Issue a P-256 certificate": ("PUT", "/v1/pki/issue/stored", NAME),
     "The same with `no_store`": ("PUT", "/v1/pki/issue/unstored", NAME),
     "Issue again, after those": ("PUT", "/v1/pki/issue/stored", NAME),
+    "Sign an SSH key, Ed25519 CA": ("PUT", "/v1/ssh/sign/ed25519", SSH_KEY),
+    "Sign an SSH key, RSA-4096 CA": ("PUT", "/v1/ssh-rsa/sign/rsa", SSH_KEY),
+    # OpenBao ignores the field and stores nothing.
+    "Ed25519 CA with `record_certificates`": ("PUT", "/v1/ssh/sign/recorded", SSH_KEY),
 }
 
 
@@ -30,6 +40,13 @@ def prepare(cluster: Cluster) -> Cluster:
         "pki/root/generate/internal": {"common_name": "root", "key_type": "ec", "ttl": "24h"},
         "pki/roles/stored": role,
         "pki/roles/unstored": role | {"no_store": True},
+        "sys/mounts/ssh": {"type": "ssh"},
+        "ssh/config/ca": {"key_type": "ed25519"},
+        "ssh/roles/ed25519": SSH_ROLE,
+        "ssh/roles/recorded": SSH_ROLE | {"record_certificates": True},
+        "sys/mounts/ssh-rsa": {"type": "ssh"},
+        "ssh-rsa/config/ca": {"key_type": "ssh-rsa", "key_bits": 4096},
+        "ssh-rsa/roles/rsa": SSH_ROLE,
     }.items():
         put(cluster.await_active(), cluster.root_token, path, **body)
     return cluster
