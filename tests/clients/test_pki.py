@@ -205,11 +205,10 @@ def test_costly_certificate_is_refused_and_a_large_crl_is_served(fresh_cluster, 
     assert revoked(root, path) == revoked(root_of(cluster), path) == serials
 
 
-@pytest.mark.beyond_openbao("has ACME and CEL")
-@pytest.mark.parametrize("route, named", [("config/acme", "ACME"), ("cel/roles/a", "CEL")])
-def test_errors_name_what_is_not_supported(cluster, route, named):
-    answer = root_of(cluster).send("PUT", f"{mount(root_of(cluster), 'pki')}/{route}", {})
-    assert answer.status_code == 400 and named in answer.text
+@pytest.mark.beyond_openbao("has CEL")
+def test_error_names_what_is_not_supported(cluster):
+    answer = root_of(cluster).send("PUT", f"{mount(root_of(cluster), 'pki')}/cel/roles/a", {})
+    assert answer.status_code == 400 and "CEL" in answer.text
 
 
 NAMES = [
