@@ -8,6 +8,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from acme_clients import jwk_of, jws
 from conftest import running
 from floods import (
     BYSTANDER,
@@ -21,8 +22,8 @@ from floods import (
     request,
     send,
 )
-from logins import Key, Mount
-from servers import REPOSITORY, Cluster
+from logins import Key, Mount, encode
+from servers import REPOSITORY, Cluster, free_port
 from sessions import root_of
 from test_logins import KEY, Ready, serving_provider
 from test_pki import authority
@@ -33,6 +34,8 @@ CLIENTS = 300
 # The tests' build is too slow for `make floods`' load, so a route gets one small burst.
 FLOODERS = CLIENTS if SECONDS else 36
 GROWTH_MAX = 100_000_000
+# Only signatures name it. Nothing connects to it.
+ACME_ORIGIN = "http://127.0.0.1/v1/"
 # For serial number 1 of an unknown issuer, which the default issuer answers.
 OCSP_REQUEST = bytes.fromhex(
     "30423040303e303c303a300906052b0e03021a0500" + ("0414" + "00" * 20) * 2 + "020101"
@@ -74,6 +77,29 @@ def costly_credentials(mount):
     return {name: wrong.get(name, value) for name, value in mount.credentials.items()}
 
 
+def enable_acme(root, path):
+    """No flood accepts a challenge, so nothing listens at the resolver's address."""
+    root.put(f"{path}/config/cluster", path=f"{ACME_ORIGIN}{path}")
+    root.put(f"{path}/config/acme", enabled=True, dns_resolver=f"127.0.0.1:{free_port()}")
+
+
+def acme_header(node, route):
+    nonce = node.request("HEAD", f"{route.split('/acme/')[0]}/acme/new-nonce")
+    return {"nonce": nonce.headers["Replay-Nonce"], "url": ACME_ORIGIN + route}
+
+
+def signed_by_a_new_key(node, route):
+    """The server verifies each repetition before it finds that the nonce is used."""
+    key = Key("ES512")
+    return jws(key.sign, acme_header(node, route) | {"alg": "ES512", "jwk": jwk_of(key)}, {})
+
+
+def forged_with_the_largest_key(node, route):
+    jwk = {"kty": "RSA", "n": encode(b"\xff" * 1024), "e": encode(b"\x01\xff\xff\xff\xff")}
+    header = acme_header(node, route) | {"alg": "RS512", "jwk": jwk}
+    return jws(lambda _: b"\x7f" * 1024, header, {"contact": [""] * 16_000})
+
+
 @pytest.mark.beyond_openbao("it has no budget for memory")
 def test_every_tokenless_route_withstands_a_flood(tmp_path, provider):
     cluster = Cluster(tmp_path, performance_multiplier=5)
@@ -87,6 +113,7 @@ def test_every_tokenless_route_withstands_a_flood(tmp_path, provider):
         cert = Mount(cluster, "cert")
         cert.put("/sys/mounts/pki", type="pki")
         cert.put("/pki/root/generate/internal", common_name="Root", issuer_name="r", key_type="ec")
+        enable_acme(root_of(cluster), "pki")
         cert.put("/sys/mounts/ssh", type="ssh")
         cert.put("/ssh/issuers/import/r", key_type="ed25519")
         node, token = cluster.await_active(), cluster.root_token
@@ -94,10 +121,13 @@ def test_every_tokenless_route_withstands_a_flood(tmp_path, provider):
         assert {("POST", f"{it.path}/{it.login_path}") for it in mounts} < set(operations)
         assert {("POST", f"{cert.path}/login"), ("POST", "pki/ocsp")} < set(operations)
         assert {("GET", "ssh/krl"), ("GET", "ssh/issuer/r/public_key")} < set(operations)
+        assert {("POST", "pki/acme/new-account"), ("GET", "pki/acme/new-nonce")} < set(operations)
         since, memory = node.request("GET", "sys/leader").json()["active_time"], Memory(node)
         for method, path in operations:
             own = [mount for mount in mounts if path.startswith(f"{mount.path}/")]
             fields = costly_credentials(own[0]) if own else {"server_id": "x"}
+            if method == "POST" and "/acme/" in path:
+                fields = signed_by_a_new_key(node, path)
             other = own[0] if own else mounts[0]
             sent = costliest(method, path, fields)
             # All routes share the query's decoder, so the slice sends one burst of queries.
@@ -125,6 +155,12 @@ def costly_engine_requests(root):
     key = root.put("ssh/config/ca", key_type="rsa", key_bits=4096)["public_key"]
     role = {"allow_user_certificates": True, "allowed_users": "*", "allowed_extensions": "*"}
     root.put("ssh/roles/any", key_type="ca", default_user="a", **role)
+    enable_acme(root, path)
+    register = f"{path}/acme/new-account"
+    forgery = forged_with_the_largest_key(root.node, register)
+    assert (
+        "signature of the JWS is invalid" in send(root.node, FLOODER, "POST", register, forgery)[1]
+    )
     extensions = {str(number): "" for number in range(4000)}
     return path, [
         ("transit/sign/rsa", {"batch_input": [{"input": ""}] * 1200}),
@@ -133,6 +169,7 @@ def costly_engine_requests(root):
         (f"{path}/issue/any", {"common_name": "a", "ip_sans": "::1," * 60_000}),
         ("ssh/issue/any", {"key_type": "rsa", "key_bits": 4096}),
         ("ssh/sign/any", {"public_key": key, "extensions": extensions}),
+        (register, forgery),
         (f"{path}/ocsp", {"req": base64.b64encode(OCSP_REQUEST).decode()}),
     ]
 
@@ -158,6 +195,25 @@ def test_costly_engine_routes_withstand_a_flood_with_any_token(single):
         assert memory.growth() < (1 + (token == root.token)) * GROWTH_MAX, route
     huge = {"common_name": "a", "ip_sans": "::1," * 7_000_000}
     assert "at most" in root.send("PUT", f"{path}/issue/any", huge).text
+
+
+@pytest.mark.beyond_openbao("it has no budget for memory")
+def test_flood_of_new_acme_accounts_leaves_room_for_another_address(single):
+    node, root = single.nodes[0], root_of(single)
+    path, _ = authority(root)
+    enable_acme(root, path)
+    route, memory = f"{path}/acme/new-account", Memory(node)
+    bodies = [signed_by_a_new_key(node, route) for _ in range(FLOODERS)]
+    sent = [request("POST", route, compact(body)) for body in bodies]
+    with Flood(node, sent, FLOODERS, once=not SECONDS) as flood:
+        await_that("the first response", flood.statuses.total)
+        status, text = send(node, BYSTANDER, "POST", route, signed_by_a_new_key(node, route))
+        assert status == 201, text
+        await_that("responses", lambda: flood.statuses.total() >= FLOODERS)
+        time.sleep(SECONDS)
+    print(f"{memory.growth() / 1e6:4.0f} MB  {route} {dict(flood.statuses)}")
+    assert 0 < flood.statuses[201] <= FLOODERS and flood.statuses.keys() <= {201, 400, 429}
+    assert memory.growth() < GROWTH_MAX
 
 
 @pytest.mark.beyond_openbao("it has no budget for memory")
