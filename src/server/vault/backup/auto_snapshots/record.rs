@@ -468,6 +468,28 @@ mod tests {
     }
 
     #[test]
+    fn full_folder_keeps_an_unrecorded_snapshot_while_retain_has_room() {
+        let mut record = Record::default();
+        for name in ["older", "unrecorded"] {
+            record.begin(NOW, "s3://", snapshot(name, ""));
+        }
+        let found =
+            ["older", "unrecorded"].map(|it| (it.to_owned(), crate::depot::Presence::Readable));
+        let found = found.into();
+        assert_eq!(names(&record.leftovers(1, ("", &found))), [""; 0]);
+        taken(&mut record, "good", "", Ok(()));
+        taken(&mut record, "failed", "", Err("not enough space".into()));
+        assert_eq!(
+            names(&record.leftovers(2, ("", &found))),
+            ["failed", "older"]
+        );
+        assert_eq!(
+            names(&record.leftovers(1, ("", &found))),
+            ["failed", "unrecorded", "older"]
+        );
+    }
+
+    #[test]
     fn attempts_without_an_end_are_bounded_and_whole_ones_stay() {
         let mut record = Record::default();
         taken(&mut record, "whole", "", Ok(()));

@@ -222,19 +222,28 @@ impl Schedules {
             }
         });
         match record.await?.filter(|_| may_retire) {
-            Some(record) => self.retire((name, config), objects, &record, is_full).await,
+            Some(record) => {
+                let leftovers = is_full.then(|| record.leftovers(config.retain, (&keeper, &found)));
+                self.retire(
+                    (name, config),
+                    objects,
+                    &record,
+                    leftovers.unwrap_or_default(),
+                )
+                .await
+            }
             None => Ok(()),
         }
     }
 
-    /// Deletes the snapshots beyond the schedule's `retain`, and the changes that need them. If the
-    /// folder `is_full`, also what lost leaders left there.
+    /// Deletes the snapshots beyond the schedule's `retain`, and the changes that need them, and
+    /// `leftovers`.
     async fn retire(
         &self,
         (name, config): (&str, &Config),
         objects: &Objects,
         record: &Record,
-        is_full: bool,
+        leftovers: Vec<Snapshot>,
     ) -> Result<()> {
         let (keeper, mut outcomes) = (self.keeper(config), Vec::new());
         let session = self.storage.session().await?;
@@ -257,11 +266,11 @@ impl Schedules {
             let pruned = prune(objects, stream, is_continuous && stream.is_open(), &keeper).await;
             outcomes.push(pruned.map(|is_gone| is_gone.then(|| stream.folder.clone())));
         }
-        let mut surplus = record.surplus(config.retain, &keeper);
-        if is_full && record.until_retention(1) == 1 {
-            surplus.extend(record.unfinished(&keeper));
-        }
-        for snapshot in surplus {
+        for snapshot in record
+            .surplus(config.retain, &keeper)
+            .into_iter()
+            .chain(leftovers)
+        {
             let removed = objects.depot().remove(&snapshot.name).await;
             outcomes.push(removed.map(|()| Some(snapshot.name)));
         }

@@ -104,6 +104,31 @@ impl Record {
         surplus.map(|it| (*it).clone()).collect()
     }
 
+    /// The unfinished snapshots that may go when the folder of `node_id` is full. One that was `found`
+    /// is complete, and only its record was lost to a restore or a new leader. So the newest of those
+    /// stay while `retain` has room for them.
+    pub(crate) fn leftovers(
+        &self,
+        retain: usize,
+        (node_id, found): (&str, &BTreeMap<String, Presence>),
+    ) -> Vec<Snapshot> {
+        if 1 < self.until_retention(1) {
+            return Vec::new();
+        }
+        let mut room = self.until_retention(retain) - 1;
+        let goes = |it: &Snapshot| {
+            let may_exist = !matches!(found.get(&it.name), Some(Presence::Missing) | None);
+            let stays = may_exist && 0 < room;
+            room -= usize::from(stays);
+            !stays
+        };
+        self.unfinished(node_id)
+            .into_iter()
+            .rev()
+            .filter(goes)
+            .collect()
+    }
+
     /// The snapshots that retention deletes after the next one.
     pub(crate) fn expiring(&self, retain: usize, node_id: &str) -> Vec<String> {
         let surplus = self.surplus(retain.saturating_sub(1), node_id);
