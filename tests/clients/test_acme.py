@@ -420,9 +420,9 @@ def test_silent_hosts_of_a_new_account_do_not_delay_an_established_one(pki, acco
     begun = time.monotonic()
     account.accept(account.order(*site.pages))
     bound.ready_order(WWW)
-    # Each of the new account's 32 attempts at a time lasts 10 seconds.
+    # Each of the new account's 16 attempts at a time lasts 10 seconds.
     rounds = 1 + (time.monotonic() - begun) // 10
-    assert 1 < len(site.fetches) <= 1 + 32 * rounds
+    assert 1 < len(site.fetches) <= 1 + 16 * rounds
 
 
 @pytest.mark.beyond_openbao("has no address ranges")

@@ -95,7 +95,7 @@ impl Issuer {
             .map_or_else(unusable, Ok)
     }
 
-    pub(super) fn has_key(&self, blob: &[u8]) -> bool {
+    fn has_key(&self, blob: &[u8]) -> bool {
         blob_of(&self.public_key, "").is_ok_and(|own| *own == blob)
     }
 
@@ -121,6 +121,14 @@ pub(super) fn is_default(reference: &str) -> bool {
 async fn default_id(storage: &dyn Storage) -> Result<String, VaultError> {
     let entry = DefaultIssuer::get_cached(storage, DEFAULT).await?;
     Ok(entry.map(|it| it.default.clone()).unwrap_or_default())
+}
+
+/// Hosts may trust a deleted issuer's key for a long time, so its certificates stay revocable.
+fn deleted_path(public_key: &[u8]) -> String {
+    format!(
+        "config/deleted-issuer/{}",
+        hex::encode(Hash::Sha256.digest(public_key))
+    )
 }
 
 fn hash_of(public: &str, private: &str) -> Vec<u8> {
@@ -176,6 +184,18 @@ impl Issuers {
         Self::read(storage).await
     }
 
+    pub(super) async fn has_ever_had(
+        storage: &dyn Storage,
+        public_key: &[u8],
+    ) -> Result<bool, VaultError> {
+        let is_present = Self::read(storage)
+            .await?
+            .all
+            .iter()
+            .any(|it| it.has_key(public_key));
+        Ok(is_present || storage.get(&deleted_path(public_key)).await?.is_some())
+    }
+
     pub(super) fn find(&self, reference: &str) -> Option<&Arc<Issuer>> {
         match is_default(reference) {
             true => self.all.iter().find(|it| it.id == self.default),
@@ -215,6 +235,10 @@ impl Issuers {
             .filter(|it| self.all.iter().all(|kept| kept.id != it.id))
         {
             storage.delete(&format!("{ISSUERS}{}", issuer.id));
+            storage.put(
+                &deleted_path(&blob_of(&issuer.public_key, "").unwrap_or_default()),
+                b"{}",
+            );
         }
         let issuer = self.find("").cloned().unwrap_or_default();
         let default = issuer.id.clone();
@@ -236,12 +260,20 @@ impl Issuers {
     }
 }
 
-/// Requests work before this has run, but must parse Vault's key each time.
+/// Stores Vault's key as an issuer, and OpenBao's default issuer as Vault's key. Requests work before
+/// this has run.
 pub(super) const MIGRATION: Periodic = Periodic {
     interval: Duration::from_secs(60),
     start: || {
         Step::transaction(async |storage: Arc<dyn Storage>, now| {
-            if newer_key(&*storage).await?.is_some() {
+            let default = Issuer::get_cached(
+                &*storage,
+                &[ISSUERS, &default_id(&*storage).await?].concat(),
+            )
+            .await?;
+            let copy = VaultKey::get_cached(&*storage, VAULT_KEYS[1]).await?;
+            let is_copied = default.unwrap_or_default().private_key == copy.unwrap_or_default().key;
+            if !is_copied || newer_key(&*storage).await?.is_some() {
                 Issuers::read_for_update(&*storage)
                     .await?
                     .store(&*storage, now);

@@ -87,14 +87,17 @@ pub(super) fn curve_of(curve: EcdsaCurve) -> Curve {
     }
 }
 
-fn is_point(curve: Curve, point: &[u8]) -> bool {
-    const UNCOMPRESSED: u8 = 4;
-    let algorithm = match curve {
+pub(super) fn verification(curve: Curve) -> &'static sig::EcdsaVerificationAlgorithm {
+    match curve {
         Curve::P256 => &sig::ECDSA_P256_SHA256_FIXED,
         Curve::P384 => &sig::ECDSA_P384_SHA384_FIXED,
         Curve::P521 => &sig::ECDSA_P521_SHA512_FIXED,
-    };
-    point.first() == Some(&UNCOMPRESSED) && ParsedPublicKey::new(algorithm, point).is_ok()
+    }
+}
+
+fn is_point(curve: Curve, point: &[u8]) -> bool {
+    const UNCOMPRESSED: u8 = 4;
+    point.first() == Some(&UNCOMPRESSED) && ParsedPublicKey::new(verification(curve), point).is_ok()
 }
 
 /// The key that a request's `key_type` and `key_bits` ask for. `bits` of 0 selects the default.

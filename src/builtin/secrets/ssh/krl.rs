@@ -19,6 +19,7 @@ const MARKER: &str = "config/revocations-changed";
 
 pub(super) fn note_change(storage: &dyn Storage) {
     storage.put(MARKER, hex::encode(random(16)).as_bytes());
+    storage.begin_removal();
 }
 
 pub(super) async fn read(cx: Context) -> Result<Raw, VaultError> {

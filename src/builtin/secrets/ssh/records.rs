@@ -1,7 +1,7 @@
 //! The records of what a role with `record_certificates` has signed, and their removal.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -18,6 +18,7 @@ use crate::stored::{Stored, unix_seconds};
 pub(super) const RECORDS: &str = "records/serial/";
 /// A host whose clock is behind still accepts an expired certificate, and so needs its revocation.
 const RETENTION_SECONDS: u64 = 72 * 3600;
+const TIDIED: &str = "config/tidied-until";
 const ENTRIES_PER_STEP: usize = 256;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -104,14 +105,41 @@ pub(super) async fn read(cx: Context) -> Result<Response, VaultError> {
 
 pub(super) const TIDY: Periodic = Periodic {
     interval: Duration::from_secs(3600),
-    start: || {
-        Step::outside(async { Ok([RECORDS, REVOKED].map(|it| tidy(it, String::new())).into()) })
-    },
+    start: || Step::transaction(start_tidy),
 };
 
-/// Deletes the expired entries of one page of `folder`.
-fn tidy(folder: &'static str, after: String) -> Step {
-    Step::transaction(async move |storage: Arc<dyn Storage>, now| {
+/// A clock that is days ahead must not delete the revocations of valid certificates. So each round
+/// goes by a time that is only some hours later than the last round's.
+async fn start_tidy(storage: Arc<dyn Storage>, now: SystemTime) -> Result<Vec<Step>, VaultError> {
+    const ADVANCE_SECONDS_MAX: u64 = 4 * 3600;
+    let (now, first, mut folders) = (unix_seconds(now), Page::after("", 1), Vec::new());
+    for folder in [RECORDS, REVOKED] {
+        folders.extend(
+            storage
+                .list_page(folder, &first)
+                .await?
+                .first()
+                .map(|_| folder),
+        );
+    }
+    let last = storage.get(TIDIED).await?;
+    let last = last.and_then(|it| serde_json::from_slice::<u64>(&it).ok());
+    storage.begin_removal();
+    if folders.is_empty() {
+        last.inspect(|_| storage.delete(TIDIED));
+        return Ok(Vec::new());
+    }
+    let time = last.map_or(now, |it| it.saturating_add(ADVANCE_SECONDS_MAX).min(now));
+    storage.put(TIDIED, time.to_string().as_bytes());
+    let folders = folders.into_iter().filter(|_| last.is_some());
+    Ok(folders
+        .map(|folder| tidy(folder, String::new(), time))
+        .collect())
+}
+
+/// Deletes the entries of one page of `folder` that had expired long before `time`.
+fn tidy(folder: &'static str, after: String, time: u64) -> Step {
+    Step::transaction(async move |storage: Arc<dyn Storage>, _| {
         let page = Page::after(&after, ENTRIES_PER_STEP);
         let (mut names, mut has_deleted) = (storage.list_page(folder, &page).await?, false);
         for name in &names {
@@ -120,7 +148,7 @@ fn tidy(folder: &'static str, after: String) -> Step {
             let Ok(Some(record)) = Record::get(&*storage, &path).await else {
                 continue;
             };
-            if record.valid_before.saturating_add(RETENTION_SECONDS) < unix_seconds(now) {
+            if record.valid_before.saturating_add(RETENTION_SECONDS) < time {
                 let keys = if folder == RECORDS {
                     record.keys().into()
                 } else {
@@ -134,6 +162,8 @@ fn tidy(folder: &'static str, after: String) -> Step {
             krl::note_change(&*storage);
         }
         storage.begin_removal();
-        Ok(Vec::from_iter(names.pop().map(|last| tidy(folder, last))))
+        Ok(Vec::from_iter(
+            names.pop().map(|last| tidy(folder, last, time)),
+        ))
     })
 }

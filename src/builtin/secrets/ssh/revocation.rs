@@ -6,6 +6,7 @@ use std::time::SystemTime;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::certificate::is_authentic;
 use super::issuers::Issuers;
 use super::keys::{PublicKey, blob_of};
 use super::krl;
@@ -91,38 +92,28 @@ async fn revoke_some(
     Ok(())
 }
 
-/// The signature is not checked. A client that makes up a certificate could only revoke a serial
-/// number, which this route allows anyway.
 async fn revoke_unrecorded(cx: &Context, text: &str) -> Result<String, VaultError> {
-    let certificate =
-        ssh_key::Certificate::from_bytes(&blob_of(text, "signed_key")?).or_else(|error| {
-            bad(format!(
-                "failed to parse signed_key as a certificate: {error}"
-            ))
-        })?;
-    let (storage, serial) = (cx.storage(), serial_text(certificate.serial()));
+    let (storage, blob) = (cx.storage(), blob_of(text, "signed_key")?);
+    let certificate = ssh_key::Certificate::from_bytes(&blob).or_else(|error| {
+        bad(format!(
+            "failed to parse signed_key as a certificate: {error}"
+        ))
+    })?;
     let key = PublicKey::of(certificate.signature_key().clone())?.blob;
-    let (signing_key, valid_before) = match Record::get(storage, &[RECORDS, &serial].concat())
-        .await?
-    {
-        Some(record) if record.signing_key == to_base64(&key) => {
-            (record.signing_key, record.valid_before)
-        }
-        Some(_) => return bad("another issuer's certificate with that serial number is recorded"),
-        None if certificate.serial() == 0 => {
-            return bad("a revocation list cannot name a certificate with the serial number 0");
-        }
-        None if Issuers::read(storage)
-            .await?
-            .all
-            .iter()
-            .any(|it| it.has_key(&key)) =>
-        {
-            (to_base64(&key), certificate.valid_before())
-        }
-        None => return bad("no issuer of this mount has signed the certificate"),
-    };
-    store(storage, &serial, signing_key, valid_before, cx.now()).await?;
+    if !Issuers::has_ever_had(storage, &key).await? || !is_authentic(&certificate, &blob) {
+        return bad("no issuer of this mount has signed the certificate");
+    } else if certificate.serial() == 0 {
+        return bad("a revocation list cannot name a certificate with the serial number 0");
+    }
+    let serial = serial_text(certificate.serial());
+    store(
+        storage,
+        &serial,
+        to_base64(key),
+        certificate.valid_before(),
+        cx.now(),
+    )
+    .await?;
     krl::note_change(storage);
     Ok(serial)
 }
@@ -150,6 +141,5 @@ async fn store(
         revocation_time,
     };
     revocation.put(storage, &path);
-    storage.begin_removal();
     Ok(())
 }

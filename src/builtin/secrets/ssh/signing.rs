@@ -77,12 +77,17 @@ async fn role_of(cx: &Context) -> Result<Arc<Role>, VaultError> {
     Ok(role)
 }
 
+/// `ssh-key` rounds a key's size up to whole bytes.
+fn bits_of(number: &ssh_key::Mpint) -> usize {
+    num_bigint::BigUint::from_bytes_be(number.as_bytes()).bits() as usize
+}
+
 fn check_key(role: &Role, key: &KeyData) -> Result<(), VaultError> {
     let (lengths, algorithm) = (role.key_lengths(), key.algorithm());
     // The names that need the size in their list, and those that only need a list.
     let (sized, bits, named): (&[&str], usize, &[&str]) = match key {
-        KeyData::Rsa(key) => (&["rsa", "ssh-rsa"], key.key_size() as usize, &[]),
-        KeyData::Dsa(key) => (&["dsa", "ssh-dss"], 8 * key.p().as_bytes().len(), &[]),
+        KeyData::Rsa(key) => (&["rsa", "ssh-rsa"], bits_of(key.n()), &[]),
+        KeyData::Dsa(key) => (&["dsa", "ssh-dss"], bits_of(key.p()), &[]),
         KeyData::Ecdsa(key) => (
             &["ec", "ecdsa"],
             keys::curve_of(key.curve()).bits(),

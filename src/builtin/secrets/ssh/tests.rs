@@ -3,9 +3,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::issuers::MIGRATION;
-use super::keys::generate;
+use super::keys::{PublicKey, blob_of, generate};
 use super::{BACKEND, records};
-use crate::crypto::KeyKind;
+use crate::crypto::{KeyKind, to_base64};
 use crate::logical::testing::TestMount;
 use crate::logical::{Method, Output};
 
@@ -85,8 +85,10 @@ async fn records_and_revocations_go_three_days_after_the_expiry() {
     let (short, long) = (ssh.issue("a", "1h").await, ssh.issue("a", "10h").await);
     ssh.write("revoke", json!({"key_id": "a"})).await;
     for (hours, kept) in [(72, 2), (2, 1), (9, 0)] {
-        ssh.0.now += hours * HOUR;
-        ssh.0.run((records::TIDY.start)()).await.unwrap();
+        for _ in 0..hours {
+            ssh.0.now += HOUR;
+            ssh.0.run((records::TIDY.start)()).await.unwrap();
+        }
         assert_eq!(
             (ssh.count("records/"), ssh.count("revoked/")),
             (2 * kept, kept)
@@ -137,4 +139,80 @@ async fn role_with_an_unknown_stored_field_signs_nothing() {
         super::report(ssh.0.storage()).await.unwrap()[0].0,
         "roles/any"
     );
+}
+
+#[tokio::test]
+async fn clock_that_is_a_year_ahead_for_hours_deletes_no_revocation() {
+    let mut ssh = Ssh::new().await;
+    let issued = ssh.issue("a", "10h").await;
+    ssh.write("revoke", json!({"key_id": "a"})).await;
+    ssh.0.run((records::TIDY.start)()).await.unwrap();
+    ssh.0.now += 8760 * HOUR;
+    for _ in 0..12 {
+        ssh.0.run((records::TIDY.start)()).await.unwrap();
+    }
+    assert!(ssh.lists(&issued).await);
+}
+
+#[tokio::test]
+async fn only_an_authentic_certificate_is_revoked_and_also_after_its_issuer_is_deleted() {
+    for (key_type, key_bits) in [("ed25519", 0), ("ec", 256), ("ec", 521), ("rsa", 2048)] {
+        let mut ssh = Ssh::new().await;
+        ssh.write(
+            "config/ca",
+            json!({"key_type": key_type, "key_bits": key_bits}),
+        )
+        .await;
+        let (issued, foreign) = (
+            ssh.issue("laptop", "1h").await,
+            Ssh::new().await.issue("a", "1h").await,
+        );
+        ssh.0
+            .request(Method::Delete, "config/ca", Value::Null)
+            .await
+            .unwrap();
+        let mut forged = blob_of(issued["signed_key"].as_str().unwrap(), "").unwrap();
+        let position = forged.windows(6).position(|it| it == b"laptop").unwrap();
+        forged[position] = b'L';
+        for refused in [to_base64(forged).into(), foreign["signed_key"].clone()] {
+            assert!(
+                ssh.0
+                    .write("revoke", json!({"signed_key": refused}))
+                    .await
+                    .is_err()
+            );
+        }
+        ssh.write("revoke", json!({"signed_key": issued["signed_key"]}))
+            .await;
+        assert!(ssh.lists(&issued).await);
+    }
+}
+
+#[tokio::test]
+async fn size_of_a_key_counts_to_the_bit() {
+    let mut ssh = Ssh::new().await;
+    let role = json!({"key_type": "ca", "allow_user_certificates": true, "allow_empty_principals": true, "allowed_user_key_lengths": {"rsa": 2048}});
+    ssh.write("roles/rsa", role).await;
+    for (byte, is_signed) in [(0x81, true), (0x7f, false)] {
+        let [e, n] = [&[3][..], &[byte; 256]].map(|it| ssh_key::Mpint::from_bytes(it).unwrap());
+        let key = PublicKey::of(ssh_key::public::RsaPublicKey::new(e, n).unwrap().into()).unwrap();
+        assert_eq!(
+            ssh.0
+                .write("sign/rsa", json!({"public_key": key.text()}))
+                .await
+                .is_ok(),
+            is_signed
+        );
+    }
+}
+
+#[tokio::test]
+async fn default_issuer_that_openbao_has_stored_becomes_vaults_key() {
+    let mut ssh = Ssh::new().await;
+    let copy = ssh.0.entries["config/ca_private_key"].clone();
+    ssh.0
+        .entries
+        .retain(|key, _| !key.starts_with("config/ca_") && key != "config/migrationLog");
+    ssh.0.run((MIGRATION.start)()).await.unwrap();
+    assert_eq!(ssh.0.entries["config/ca_private_key"], copy);
 }

@@ -390,7 +390,7 @@ const TUNING_REQUEST: Schema = Schema::new(
      listing_visibility            string    hidden, or unauth to list it without a token.
      token_type                    string    Auth methods only.
      passthrough_request_headers   [string]  Stored and shown. No built-in backend reads a header.
-     allowed_response_headers      [string]  Stored and shown. No built-in backend sets one.
+     allowed_response_headers      [string]  Stored and shown. ACME sets its headers without it.
      audit_non_hmac_request_keys   [string]  Request fields that the audit log does not hash.
      audit_non_hmac_response_keys  [string]  The same for responses.
      options                       {string}  version: 2 upgrades a KV mount.

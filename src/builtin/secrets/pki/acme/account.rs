@@ -122,6 +122,10 @@ impl Account {
         Key::parse(&from_base64(&self.jwk, "the account's key")?)
     }
 
+    pub(super) fn has_binding(&self) -> bool {
+        self.eab.is_some()
+    }
+
     /// See [`limits`].
     pub(super) fn is_established(&self) -> bool {
         self.eab.is_some() || parse_time(&self.account_max_cert_expiry).is_some()
@@ -224,7 +228,7 @@ pub(super) async fn create(call: &Call<'_>) -> Outcome<Answer> {
         }
         None => {
             // The charge comes first, because it also limits how often the accounts are counted.
-            limits::charge_mount(storage, 1, "accounts", now).await?;
+            limits::charge_mount(storage, 1, (limits::HOURLY_MAX, "accounts"), now).await?;
             if limits::is_full(storage, THUMBPRINTS, ACCOUNTS_MAX).await? {
                 return Kind::RateLimited.because(format!(
                     "the mount has {ACCOUNTS_MAX} accounts, so a new one needs an external account binding"

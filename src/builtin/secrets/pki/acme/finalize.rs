@@ -195,6 +195,7 @@ async fn certificate_of(storage: &dyn Storage, order: &Order) -> Outcome<Certifi
 
 /// The certificate and its issuer's chain.
 pub(super) async fn download(call: &Call<'_>) -> Outcome<Answer> {
+    call.require_read()?;
     let (storage, order) = (
         call.cx.storage(),
         Order::of(call, &call.account().await?).await?,

@@ -81,8 +81,9 @@ pub(super) async fn redeem(storage: &dyn Storage, id: Id, now: SystemTime) -> Ou
     let (path, window) = (format!("acme/nonces/{}", id % BUCKETS), window(now));
     let stored = storage.get_for_update(&path).await?.unwrap_or_default();
     let mut ids = Vec::from_iter(stored.as_chunks().0.iter().copied().map(Id::from_be_bytes));
-    // A clock that was ahead must not leave a floor that refuses every nonce.
-    ids.retain(|it| *it < window.end);
+    // A clock that was far ahead must not leave a floor that refuses every nonce for as long.
+    let horizon = window.end.saturating_add(first_id_at(3_600_000));
+    ids.retain(|it| *it < horizon);
     if ids.is_empty() {
         ids.push(0);
     }

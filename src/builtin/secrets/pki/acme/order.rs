@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use super::account::{ACCOUNTS, Account};
 use super::authorization::{Authorization, Status};
 use super::directory::Directory;
-use super::limits::{self, IDENTIFIERS_MAX};
+use super::limits::{self, HOURLY_MAX, HOURLY_RENEWALS_MAX, IDENTIFIERS_MAX};
 use super::names::{Names, is_host, to_ascii};
 use super::problem::{Kind, Outcome, Problem};
 use super::request::{Answer, Call};
@@ -127,8 +127,11 @@ impl Order {
     /// The order in the request's path, with its present status.
     pub(super) async fn of(call: &Call<'_>, account: &Account) -> Outcome<Self> {
         let (storage, id) = (call.cx.storage(), call.cx.param("id"));
+        let path = folder(&account.id) + id;
+        // A precondition would copy the order into the log with the nonce of each poll.
         let order = match is_id(id) {
-            true => Self::get_for_update(storage, &(folder(&account.id) + id)).await?,
+            true if call.is_read() => Self::get(storage, &path).await?,
+            true => Self::get_for_update(storage, &path).await?,
             false => None,
         };
         let mut order = order.ok_or_else(|| Problem::not_found("the account has no such order"))?;
@@ -254,11 +257,14 @@ pub(super) async fn create(call: &Call<'_>) -> Outcome<Answer> {
     role.set("require_cn", false.into());
     let names = Names::requested(Fields::of(Some(&name_fields(&identifiers))), &role, None);
     (names.and_then(|it| it.check(cx, &role))).map_err(Kind::RejectedIdentifier.if_refused())?;
-    account
-        .usage
-        .charge(identifiers.len(), "identifiers for an account", cx.now())?;
-    if !account.is_established() {
-        limits::charge_mount(cx.storage(), identifiers.len(), "identifiers", cx.now()).await?;
+    let own = (HOURLY_MAX, "identifiers for an account");
+    account.usage.charge(identifiers.len(), own, cx.now())?;
+    if !account.has_binding() {
+        let shared = match account.is_established() {
+            true => (HOURLY_RENEWALS_MAX, "renewals"),
+            false => (HOURLY_MAX, "identifiers"),
+        };
+        limits::charge_mount(cx.storage(), identifiers.len(), shared, cx.now()).await?;
     }
     let expires = seconds_text(cx.now() + LIFETIME);
     let authorize = |identifier: &Identifier| {
@@ -282,6 +288,7 @@ pub(super) async fn create(call: &Call<'_>) -> Outcome<Answer> {
 }
 
 pub(super) async fn read(call: &Call<'_>) -> Outcome<Answer> {
+    call.require_read()?;
     Ok(Order::of(call, &call.account().await?)
         .await?
         .answer(call.directory))

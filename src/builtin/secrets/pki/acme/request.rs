@@ -112,6 +112,13 @@ impl Call<'_> {
         self.jws.payload.is_empty()
     }
 
+    pub(super) fn require_read(&self) -> Outcome<()> {
+        match self.is_read() {
+            true => Ok(()),
+            false => Kind::Malformed.because("this resource is read with an empty payload"),
+        }
+    }
+
     pub(super) fn payload<T: DeserializeOwned>(&self) -> Outcome<T> {
         parse_object(&self.jws.payload, "payload")
     }

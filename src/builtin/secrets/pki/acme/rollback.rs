@@ -6,9 +6,10 @@ use super::account::{ACCOUNTS, Account, THUMBPRINTS, Thumbprint, VALID};
 use super::authorization::Status;
 use super::binding::BINDING_KEYS;
 use super::certificates::{self, CERTIFICATES};
+use super::config::CONFIG;
 use super::nonce;
 use super::order::{self, Order};
-use crate::logical::{Rollback, VaultError};
+use crate::logical::{Rollback, VaultError, clock};
 use crate::stored::Stored as _;
 
 const ACCOUNT: &str = "ACME account";
@@ -23,6 +24,7 @@ pub(crate) async fn keep_accounts(rollback: &mut Rollback) -> Result<(), VaultEr
             .kid;
         keep_account(rollback, &id, path).await?;
     }
+    end_deleted_accounts(rollback).await?;
     let now = BTreeSet::from_iter(rollback.live.list(BINDING_KEYS).await?);
     let then = BTreeSet::from_iter(rollback.restored.list(BINDING_KEYS).await?);
     for id in now.difference(&then) {
@@ -44,6 +46,32 @@ pub(crate) async fn keep_accounts(rollback: &mut Rollback) -> Result<(), VaultEr
     // The snapshot does not know which nonces were used since. A new key ends them all.
     if rollback.restored.get(nonce::KEY).await?.is_some() {
         rollback.restored.delete(nonce::KEY);
+    }
+    Ok(())
+}
+
+/// A tidy operation deletes only accounts that have ended. A disabled mount has no configuration.
+async fn end_deleted_accounts(rollback: &mut Rollback) -> Result<(), VaultError> {
+    if rollback.live.get(CONFIG).await?.is_none() {
+        return Ok(());
+    }
+    for thumbprint in rollback.restored.list(THUMBPRINTS).await? {
+        let entry =
+            Thumbprint::get(&*rollback.restored, &[THUMBPRINTS, &thumbprint].concat()).await?;
+        let id = entry.unwrap_or_default().kid;
+        let path = [ACCOUNTS, &id].concat();
+        if rollback.live.get(&path).await?.is_none()
+            && let Some(mut account) = Account::get(&*rollback.restored, &path).await?
+            && account.status == VALID
+        {
+            rollback.undoes(
+                ACCOUNT,
+                &format!("acme/account/{id}"),
+                "the deleted account works again",
+            );
+            account.end("revoked", clock::now());
+            account.put(&*rollback.restored, &path);
+        }
     }
     Ok(())
 }

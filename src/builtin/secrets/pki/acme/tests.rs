@@ -13,7 +13,7 @@ use super::{EXPIRY, limits, nonce, to_base64url};
 use crate::crypto::from_pem;
 use crate::crypto::x509::Certificate;
 use crate::logical::testing::TestMount;
-use crate::logical::{Method, Output, Step, object};
+use crate::logical::{Method, Output, Rollback, Step, object};
 use crate::secrets::pki::{BACKEND, tidy};
 use crate::stored::unix_seconds;
 
@@ -320,6 +320,22 @@ async fn new_clients_cannot_use_up_the_orders_of_an_established_account() {
 }
 
 #[tokio::test]
+async fn one_account_cannot_fill_the_queue_of_validations() {
+    let mut acme = Acme::new().await;
+    for count in [limits::QUEUED_PER_ACCOUNT_MAX + 1, 1] {
+        let mut outcomes = Vec::new();
+        for _ in 0..count {
+            let url = acme.order(1).await["authorizations"][0].take();
+            let url = url.as_str().unwrap().replace("authorization", "challenge") + "/dns-01";
+            outcomes.push(problem(&acme.post(&url, json!({})).await).to_owned());
+        }
+        outcomes.dedup();
+        assert_eq!(outcomes, ["dns-01", "rateLimited"][..count.min(2)]);
+        acme.register().await;
+    }
+}
+
+#[tokio::test]
 async fn orders_expire_by_themselves_and_accounts_only_when_tidied() {
     let mut acme = Acme::new().await;
     acme.certify().await;
@@ -332,7 +348,7 @@ async fn orders_expire_by_themselves_and_accounts_only_when_tidied() {
         assert_eq!(acme.count("/orders/"), orders);
     }
     assert_eq!(acme.count("acme/accounts/"), 1);
-    let url = acme.kid.clone().unwrap();
+    let (url, snapshot) = (acme.kid.clone().unwrap(), acme.mount.storage());
     assert_eq!(acme.post(&url, Value::Null).await["status"], "valid");
     for expected in ["unauthorized", "accountDoesNotExist"] {
         acme.tidy().await;
@@ -340,6 +356,9 @@ async fn orders_expire_by_themselves_and_accounts_only_when_tidied() {
         acme.mount.now += 31 * DAY;
     }
     assert_eq!(acme.count("acme/account"), 0);
+    let mut rollback = Rollback::new(acme.mount.storage(), snapshot);
+    super::keep_accounts(&mut rollback).await.unwrap();
+    assert_eq!(rollback.undone[0].effect, "the deleted account works again");
 }
 
 #[tokio::test]

@@ -15,7 +15,10 @@ use tokio::time::{Instant, sleep, timeout};
 use super::account::Account;
 use super::authorization::{Authorization, Challenge, Status};
 use super::config::Config;
-use super::limits::{self, QUEUED_VALIDATIONS_MAX, RUNNING_VALIDATIONS_MAX};
+use super::limits::{
+    self, QUEUED_PER_ACCOUNT_MAX, QUEUED_VALIDATIONS_MAX, RUNNING_PER_ACCOUNT_MAX,
+    RUNNING_VALIDATIONS_MAX,
+};
 use super::network::Network;
 use super::probe::{Method, Probe};
 use super::problem::{Kind, Outcome, Problem};
@@ -31,6 +34,8 @@ const PAUSES: [Duration; 3] = [
     Duration::from_secs(4),
     Duration::from_secs(8),
 ];
+/// Such an attempt is not counted, so on a full disk it is repeated until the order expires.
+const PAUSE_AFTER_FAILED_COMMIT: Duration = Duration::from_secs(30);
 /// How soon a running round notices a new entry.
 const POLL: Duration = Duration::from_millis(250);
 
@@ -71,7 +76,15 @@ pub(super) async fn enqueue(
         .await
         .map_err(Kind::Unauthorized.if_refused())?;
     let limit = QUEUED_VALIDATIONS_MAX / if account.is_established() { 1 } else { 2 };
-    if limits::is_full(storage, QUEUE, limit).await? {
+    let own = Page {
+        from: account.id.clone(),
+        limit: QUEUED_PER_ACCOUNT_MAX,
+    };
+    let own = storage.list_page(QUEUE, &own).await?;
+    let last = own.get(QUEUED_PER_ACCOUNT_MAX - 1);
+    if last.is_some_and(|it| account_of(it) == account.id)
+        || limits::is_full(storage, QUEUE, limit).await?
+    {
         return Kind::RateLimited.because("too many challenges are waiting for their validation");
     }
     let validation = Validation {
@@ -84,11 +97,19 @@ pub(super) async fn enqueue(
         retry_count: 0,
         is_established: account.is_established(),
     };
-    validation.put(
-        storage,
-        &format!("{QUEUE}{}-{}", authorization.id, challenge.method.name()),
+    let name = format!(
+        "{}_{}-{}",
+        account.id,
+        authorization.id,
+        challenge.method.name()
     );
+    validation.put(storage, &[QUEUE, &name].concat());
     Ok(())
+}
+
+/// An entry that OpenBao has named counts as an account of its own.
+fn account_of(name: &str) -> &str {
+    name.split('_').next().unwrap_or(name)
 }
 
 /// The name of an entry of the queue, and how its attempt has ended.
@@ -132,8 +153,16 @@ impl Round {
             self.held
                 .retain(|_, end| end.is_none_or(|end| Instant::now() < end));
             let network = Arc::new(config.network()?);
+            let mut running = HashMap::<String, usize>::new();
+            for (name, _) in self.held.iter().filter(|it| it.1.is_none()) {
+                *running.entry(account_of(name).to_owned()).or_default() += 1;
+            }
             for name in names {
-                if self.running.len() < RUNNING_VALIDATIONS_MAX && !self.held.contains_key(&name) {
+                let own = running.entry(account_of(&name).to_owned()).or_default();
+                let has_room =
+                    self.running.len() < RUNNING_VALIDATIONS_MAX && *own < RUNNING_PER_ACCOUNT_MAX;
+                if has_room && !self.held.contains_key(&name) {
+                    *own += 1;
                     let found = pending(&*storage, &name, now).await?;
                     self.start(name, found, permit, Arc::clone(&network));
                 }
@@ -202,7 +231,7 @@ impl Round {
             })])
         });
         let go_on = Step::outside(async move {
-            let pause = pause.await.unwrap_or(PAUSES[0]);
+            let pause = pause.await.unwrap_or(PAUSE_AFTER_FAILED_COMMIT);
             self.held.insert(name, Some(Instant::now() + pause));
             Ok(self.record(ended))
         });
