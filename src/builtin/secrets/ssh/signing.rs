@@ -270,11 +270,16 @@ fn principals(cx: &Context, role: &Role, is_host: bool) -> Result<Vec<String>, V
     // A comma in an identity's value would add a name to a list, and a wildcard would match more.
     let mut blocked = Vec::from_iter((!role.allow_commas_in_identity_templates).then_some(','));
     blocked.extend((!role.allow_wildcards_in_identity_templates).then_some('*'));
-    let asked = match cx.fields().has("valid_principals") {
-        true => cx.fields().text("valid_principals")?,
-        false if is_host => String::new(),
-        false if role.default_user_template => expand(cx, &role.default_user, &blocked)?,
+    let is_named = cx.fields().has("valid_principals");
+    // OpenBao refuses an entity that the default does not fit, even if the request names others.
+    let default = match role.default_user_template && (!is_named || cx.has_entity()) {
+        _ if is_host => String::new(),
+        true => expand(cx, &role.default_user, &blocked)?,
         false => role.default_user.clone(),
+    };
+    let asked = match is_named {
+        true => cx.fields().text("valid_principals")?,
+        false => default,
     };
     let asked = match items(&asked).nth(PRINCIPALS_MAX) {
         None => BTreeSet::from_iter(items(&asked)),
