@@ -296,7 +296,7 @@ reference: unit-build tools
 differential: server $(VENV)/installed
 	DIFFERENTIAL_SEEDS=$(or $(DIFFERENTIAL_SEEDS),0..1000) \
 	    $(PYTEST) --capture=no tests/clients/test_differential.py \
-	    tests/clients/test_differential_engines.py \
+	    tests/clients/test_differential_engines.py tests/clients/test_ssh_differential.py \
 	    tests/clients/test_pki.py::test_random_roles_issue_nothing_that_openbao_refuses
 
 ## Floods each tokenless route, login and costly engine route for FLOOD_SECONDS, and prints the

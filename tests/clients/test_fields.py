@@ -29,6 +29,7 @@ EXCEPTIONS = {
     "kv": {r"get .* scan": "the server reads it for every route"},
     "kv2": {r"get .* scan": "the server reads it for every route"},
     "pki": {
+        r".*/config/acme eab_policy": "OpenBao documents always-required, and uses not-required",
         r".*/config/crl ocsp_expiry": "OpenBao documents 1h, and uses 12h",
         r".*/(root/.*|sign-intermediate) key_usage": "OpenBao does not apply the default to a CA",
     },
