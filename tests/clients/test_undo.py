@@ -131,10 +131,19 @@ def test_purge_unloads_earlier_states_and_names_them(cluster, cli):
 
 def test_page_works_beside_another_loaded_snapshot(cluster, cli, tmp_path):
     post(cluster, "secret/app/db", password="old")
+    put(cluster, "app/db", password="old")
     moment, file = now(), tmp_path / "backup.snap"
     cli.run(*CLI, "save", "-at=0s", file)
     post(cluster, "secret/app/db", password="new")
-    page = Runbook("undo.md", tmp_path, BAO_ADDR=cli.node.address, BAO_TOKEN=cluster.root_token)
+    put(cluster, "app/db", password="new")
+    access = {"BAO_ADDR": cli.node.address, "BAO_TOKEN": cluster.root_token}
+    page = Runbook("undo.md", tmp_path, **access)
+    page.substitute("secret/", "v2/")
+    assert "password    old" in page.run("Use a loaded snapshot")
+    assert read(cluster, "v2/data/app/old-db")["data"] == {"password": "old"}
+    # On version 1, the page says to leave `data/` out.
+    page = Runbook("undo.md", tmp_path, **access)
+    page.substitute("secret/data/", "secret/")
     assert "password    old" in page.run("Use a loaded snapshot")
     assert read(cluster, "secret/app/old-db") == {"password": "old"}
     blocks = page.blocks["Recover secrets"]
