@@ -14,7 +14,15 @@ Every path begins with `/v1/sys/storage/raft/`. Send the token in `X-Vault-Token
 are the same. [HTTP API](api.md) explains snapshot transfer and joins.
 
 A field marked \\* is required in a request, and always in a response. A duration is seconds or a
-string such as `"24h"`. Examples shorten long values and lists, and show only the envelope's `data`.
+string such as `"24h"`. Each example is a real exchange with a cluster, with other addresses. It
+shortens long values to `…` and lists to three items, and shows only the envelope's `data`.
+To send the first one:
+
+```sh
+curl --cacert "$BAO_CACERT" -H "X-Vault-Token: $BAO_TOKEN" \\
+  "$BAO_ADDR/v1/sys/storage/raft/configuration"
+```
+
 A failure is `{"errors": ["…"]}` with one of these statuses:
 """
 # Each section's title, its page in the manual, and a pattern of its paths.
@@ -31,13 +39,10 @@ SECTIONS = [
     ("Timeline and usage", "monitoring", "events|usage"),
     ("HA-only mode", "ha-only", "bootstrap|rollback.*"),
 ]
-# The operations whose example shows more than their fields do.
-EXAMPLES = {
-    "GET autopilot/configuration",
-    "GET snapshot-auto/status/{name}",
-    "POST remove-peer",
-    "POST snapshot-auto/config/{name}",
-}
+EXAMPLE = re.compile(r"```http\n.*?```", re.DOTALL)
+FILE = "[the snapshot file]"
+# Fields whose words depend on chance or timing.
+UNSTEADY = {"branch", "kind", "message", "status"}
 # What only the test's S3 server needs. Examples leave it out.
 TEST_ONLY = {"aws_access_key_id", "aws_secret_access_key", "aws_s3_disable_tls"}
 # OpenAPI 3.0 allows no description beside a `$ref`, so such fields have theirs here.
@@ -61,14 +66,36 @@ def operations(document):
     }
 
 
-def without_samples(page):
-    """The page without the bodies of its examples, which differ from run to run."""
-    samples = re.compile(r"(?<=```http\n).*?(?=```)", re.DOTALL)
-    return samples.sub(lambda it: " ".join(re.findall(r"^HTTP.*", it[0], re.MULTILINE)), page)
+def leaves(value, path=()):
+    """Each field's path with its value, or with its type if the value differs between runs."""
+    if isinstance(value, dict | list) and value:
+        items = value.items() if isinstance(value, dict) else (("[]", it) for it in value)
+        return {leaf for name, each in items for leaf in leaves(each, (*path, name))}
+    is_word = isinstance(value, str) and re.fullmatch(r"[a-z_/-]*", value)
+    is_steady = isinstance(value, bool) or (is_word and path[-1] not in UNSTEADY)
+    return {(path, value if is_steady else type(value))}
+
+
+def outline(example):
+    """An example without its ids, times, sizes and indexes."""
+    parts = example.removeprefix("```http\n").removesuffix("\n```").split("\n\n")
+    unsteady = r"[0-9a-f-]{36}|(?<=: ).*"
+    return [leaves(json.loads(it)) if it[0] == "{" else re.sub(unsteady, "", it) for it in parts]
+
+
+def with_kept_examples(page, former):
+    """Keeps each example of the former page that has the outline of the new one."""
+    known = [(outline(it), it) for it in EXAMPLE.findall(former)]
+
+    def kept(new):
+        return next((text for shape, text in known if shape == outline(new[0])), new[0])
+
+    return EXAMPLE.sub(kept, page)
 
 
 def shortened(value):
     if isinstance(value, dict):
+        value = {name: "…" if name == "tls_keyring" else each for name, each in value.items()}
         return {name: shortened(each) for name, each in value.items() if name not in TEST_ONLY}
     if isinstance(value, list):
         return [shortened(each) for each in value[:3]]
@@ -95,17 +122,29 @@ def laid_out(value, depth=0):
     return f"{flat[0]}\n{pad}" + f",\n{pad}".join(lines) + f"\n{pad[2:]}{flat[-1]}"
 
 
-def example(exchange):
+def example(exchange, names):
+    """`names` maps the test's addresses to those of the page."""
+
+    def parsed(content):
+        text = content.decode()
+        for real, shown in names.items():
+            text = text.replace(real, shown)
+        return shortened(json.loads(text))
+
     sent = exchange.request
-    text = f"{sent.method} {sent.path_url}\n"
+    parts = [f"{sent.method} {sent.path_url}"]
     if sent.body:
-        text += f"\n{laid_out(shortened(json.loads(sent.body)))}\n"
-    text += f"\nHTTP/1.1 {exchange.status_code} {exchange.reason}\n"
-    if exchange.content:
-        body = shortened(exchange.json())
-        shown = f'{{"data": {laid_out(body["data"])}}}' if "data" in body else laid_out(body)
-        text += f"\n{shown}\n"
-    return f"```http\n{text}```"
+        is_json = sent.headers.get("Content-Type") == "application/json"
+        parts.append(laid_out(parsed(sent.body)) if is_json else FILE)
+    parts.append(f"HTTP/1.1 {exchange.status_code} {exchange.reason}")
+    if "Repr-Digest" in exchange.headers:
+        for name in ("Content-Type", "Content-Length", "Repr-Digest"):
+            parts[-1] += f"\n{name}: {exchange.headers[name]}"
+        parts.append(FILE)
+    elif exchange.content:
+        body = parsed(exchange.content)
+        parts.append(f'{{"data": {laid_out(body["data"])}}}' if "data" in body else laid_out(body))
+    return "```http\n" + "\n\n".join(parts) + "\n```"
 
 
 def table(titles, rows):
@@ -181,7 +220,7 @@ class Page:
             return self.item(f"{label}:{kind}", schema)
         return [f"- {label}: no body"]
 
-    def operation(self, title, operation, item, exchange):
+    def operation(self, title, operation, item):
         self.title = title
         access = " Needs `sudo`." if item.get("x-vault-sudo") else ""
         access = access if operation.get("security") else " Needs no token."
@@ -191,10 +230,9 @@ class Page:
         for code, it in operation["responses"].items():
             if code < "300" and "a warning" not in it["description"]:
                 facts += self.body(code, it)
-        blocks = [f"### `{title}`", operation["summary"] + access, "\n".join(facts)]
-        return [*blocks, example(exchange)] if title in EXAMPLES else blocks
+        return [f"### `{title}`", operation["summary"] + access, "\n".join(facts)]
 
-    def render(self, exchanges):
+    def render(self, exchanges, names):
         found = operations(self.document)
         assert set(exchanges) == set(found), "the test must call each operation"
         responses = [it for each, _ in found.values() for it in each["responses"].items()]
@@ -205,6 +243,7 @@ class Page:
         for name, guide, paths in SECTIONS:
             blocks += [f"## {name}", f"See the [guide](../operating/{guide}.md)."]
             for title in [it for it in found if re.fullmatch(paths, it.split()[1])]:
-                blocks += self.operation(title, *found.pop(title), exchanges[title])
+                blocks += self.operation(title, *found.pop(title))
+                blocks.append(example(exchanges[title], names))
         assert not found, f"no section has {list(found)}"
         return "\n\n".join(blocks) + "\n"

@@ -1,12 +1,15 @@
-"""Checks docs/reference/raft-api.md against the routes. With UPDATE=1, rewrites it."""
+"""Checks docs/reference/raft-api.md against the routes. With UPDATE=1, rewrites it.
+
+An example stays as it is while a run differs from it only in ids, times and numbers."""
 
 import os
 
 import pytest
 from challenges import opened, unseal_key
 from clouds import S3
-from reference_page import Page, without_samples
+from reference_page import Page, with_kept_examples
 from replicas import post, replicate
+from runbooks import Runbook
 from servers import REPOSITORY, free_port
 from table_files import in_one_table, with_hole
 from waiting import await_that
@@ -42,9 +45,9 @@ def members(call, cluster):
     call("POST remove-peer", {"server_id": "node4"})
     joiner.kill()
     call("POST remove-peer", {"server_id": "node3", "dry_run": True})
-    call("POST autopilot/configuration", {"server_stabilization_time": "10s"})
+    call("POST autopilot/configuration", {"cleanup_dead_servers": True, "min_quorum": 3})
     call("GET autopilot/configuration")
-    call("POST autopilot/configuration", {"server_stabilization_time": "1s"})
+    post(cluster, RAFT + "autopilot/configuration", server_stabilization_time="1s")
     await_that("health", lambda: call("GET autopilot/state")["healthy"])
     for title in ("GET configuration", "GET keyring", "GET events"):
         call(title)
@@ -68,7 +71,8 @@ def snapshots(call, store):
 
     def saved():
         status = call("GET snapshot-auto/status/{name}", name="daily")
-        return status["continuous"]["windows"] and status["last_snapshot_url"] and status
+        is_done = status["last_snapshot_url"] and not status["in_progress"]
+        return is_done and status["continuous"]["windows"] and status
 
     status = await_that("a scheduled snapshot", saved)
     call("POST snapshot-auto/adopt/{name}", {"dry_run": True}, name="daily")
@@ -92,10 +96,10 @@ def snapshots(call, store):
     call("POST verify")
 
 
-def handshake(call, cluster):
+def handshake(call, cluster, address):
     challenge = call("POST bootstrap/challenge", {"server_id": "node5"})["challenge"]
     answer = {"server_id": "node5", "answer": opened(challenge, unseal_key(cluster.keys[:3]))}
-    answer |= {"cluster_addr": f"127.0.0.1:{free_port()}", "incarnation": 1, "non_voter": True}
+    answer |= {"cluster_addr": address, "incarnation": 1, "non_voter": True}
     call("POST bootstrap/answer", answer)
 
 
@@ -130,9 +134,13 @@ def lost_entries(call, cluster):
     call("POST lost-keys", {"keys": [call("GET lost-keys")["keys"][0]["key"]]})
 
 
-def with_example_names(page, store):
-    page = page.replace(f"127.0.0.1:{store.port}", "s3.example.com")
-    return page.replace("http://s3.", "https://s3.").replace("of/holdfast", "production")
+def example_names(store, *clusters):
+    names = {store.address: "https://s3.example.com", f"127.0.0.1:{store.port}": "s3.example.com"}
+    for network, cluster in enumerate(clusters):
+        for host, node in enumerate(cluster.nodes, 1):
+            names[node.address] = f"https://10.0.{network}.{host}:8200"
+            names[node.cluster_address] = f"10.0.{network}.{host}:8201"
+    return names | {"of/holdfast": "production"}
 
 
 @pytest.fixture
@@ -149,6 +157,26 @@ def test_field_without_a_meaning_is_refused(field):
         page.item("Body:", {"$ref": "#/components/schemas/Peer"})
 
 
+@pytest.mark.parametrize(
+    "old, new, is_kept",
+    [
+        ("7", "8", True),
+        ("12:00", "13:00", True),
+        ("true", "false", False),
+        ("done", "failed", False),
+        ("7", "null", False),
+        ("index", "term", False),
+        ("200 OK", "202 Accepted", False),
+        ("/a", "/b", False),
+    ],
+)
+def test_example_is_kept_only_while_it_is_true(old, new, is_kept):
+    body = '{"index": 7, "at": "12:00", "phase": "done", "list": [{"voter": true}]}'
+    former = f"```http\nGET /a\n\nHTTP/1.1 200 OK\n\n{body}\n```"
+    page = former.replace(old, new)
+    assert with_kept_examples(page, former) == (former if is_kept else page)
+
+
 @pytest.mark.beyond_openbao("the page describes Holdfast")
 def test_reference_describes_the_routes(fresh_cluster, store, tmp_path):
     cluster = fresh_cluster()
@@ -157,11 +185,18 @@ def test_reference_describes_the_routes(fresh_cluster, store, tmp_path):
     call = Recorder(cluster)
     members(call, cluster)
     snapshots(call, store)
-    secondary(call, cluster, fresh_cluster(size=1))
-    handshake(call, cluster)
+    west, joiner = fresh_cluster(size=1), f"127.0.0.1:{free_port()}"
+    secondary(call, cluster, west)
+    handshake(call, cluster, joiner)
     ha_only(call, fresh_cluster(size=1, formed=False), tmp_path / "shared")
     lost_entries(call, in_one_table(fresh_cluster, 1))
-    page = with_example_names(Page(document.json()).render(call.exchanges), store)
+    names = example_names(store, cluster, west) | {joiner: "10.0.0.5:8201"}
+    page = Page(document.json()).render(call.exchanges, names)
+    page = with_kept_examples(page, PAGE.read_text())
     if os.environ.get("UPDATE"):
         PAGE.write_text(page)
-    assert without_samples(PAGE.read_text()) == without_samples(page), "run `make reference`"
+    assert PAGE.read_text() == page, "run `make reference`"
+    assert "127.0.0.1" not in page
+    access = {"BAO_ADDR": cluster.await_active().address, "BAO_TOKEN": cluster.root_token}
+    runbook = Runbook("../reference/raft-api.md", tmp_path, BAO_CACERT=os.devnull, **access)
+    assert '"node_id":"node1"' in runbook.run("# The `sys/storage/raft` API")
