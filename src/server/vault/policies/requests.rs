@@ -195,6 +195,13 @@ async fn read(call: Call, generation: Generation) -> Result<Response> {
         told.insert("cas_required".to_owned(), json!(true));
         told.insert("version".to_owned(), json!(policy.data_version));
     }
+    // A write resets these, so an editor must be able to send them back.
+    for (what, is_set) in [
+        ("slashes", policy.allow_slashes_in_identity_templates),
+        ("wildcards", policy.allow_wildcards_in_identity_templates),
+    ] {
+        told.extend(is_set.then(|| (format!("allow_{what}_in_identity_templates"), json!(true))));
+    }
     if policy.expires().is_some() {
         told.insert("expiration".to_owned(), json!(policy.expiration));
     }
@@ -287,7 +294,9 @@ const POLICY: Schema = Schema::new(
      policy        string!  Its text.
      cas_required  boolean
      version       integer  The value for cas; present if cas_required is set.
-     expiration    time",
+     expiration    time
+     allow_slashes_in_identity_templates    boolean  Present if it is set.
+     allow_wildcards_in_identity_templates  boolean  Present if it is set.",
 );
 const OLDER_POLICY: Schema = Schema::new(
     "OlderPolicy",
@@ -295,7 +304,9 @@ const OLDER_POLICY: Schema = Schema::new(
      rules         string!  Its text.
      cas_required  boolean
      version       integer
-     expiration    time",
+     expiration    time
+     allow_slashes_in_identity_templates    boolean  Present if it is set.
+     allow_wildcards_in_identity_templates  boolean  Present if it is set.",
 );
 const POLICY_REQUEST: Schema = Schema::new(
     "PolicyRequest",
