@@ -184,7 +184,7 @@ const LIMITS: Limits = Limits {
 const SHOWN_TO_ALL: &str = "sys/internal/ui/mounts/{path}";
 
 /// What the policy `default` allows.
-const DEFAULT: [&str; 13] = [
+const DEFAULT: [&str; 14] = [
     "auth/token/lookup-self",
     "auth/token/renew-self",
     "auth/token/revoke-self",
@@ -193,6 +193,8 @@ const DEFAULT: [&str; 13] = [
     "sys/internal/ui/resultant-acl",
     "sys/leases/lookup",
     "sys/leases/renew",
+    // It needs the grant on `sys/capabilities-self`.
+    "sys/policies/explain",
     "sys/tools/hash",
     "sys/tools/hash/{urlalgorithm}",
     "sys/wrapping/lookup",

@@ -88,10 +88,15 @@ impl Refused {
         };
         let is_login = path.starts_with("auth/") && path.contains("/login");
         let is_denied = status == StatusCode::FORBIDDEN || text == "missing client token";
+        let explain = explain_remedy(path);
         let remedy = if is_denied && is_login {
             "check -method and -path, and that the user is not locked out"
         } else if is_denied && client.token.is_empty() {
             "no token was sent: run `holdfast login` or set BAO_TOKEN"
+        } else if is_denied && errors.iter().any(|it| it.starts_with("1 error occurred")) {
+            &explain
+        } else if is_denied && text.starts_with("preflight capability check") {
+            "no policy of the token covers that mount: see `holdfast policy explain PATH`"
         } else if is_denied {
             "check the token's validity and policies with `holdfast token lookup`"
         } else if status == StatusCode::SERVICE_UNAVAILABLE && text == "Vault is sealed" {
@@ -114,6 +119,18 @@ impl Refused {
             remedy,
             message,
         }
+    }
+}
+
+/// For a valid token that no rule allows to use `path`.
+fn explain_remedy(path: &str) -> String {
+    let is_plain = |it: char| it.is_ascii_alphanumeric() || "/-_.@".contains(it);
+    match path {
+        "sys/policies/explain" => "the token needs update on sys/capabilities-self, or on \
+                                   sys/capabilities-accessor for -accessor, or read on each -policy"
+            .to_owned(),
+        _ if path.chars().all(is_plain) => format!("see why with `holdfast policy explain {path}`"),
+        _ => "see why with `holdfast policy explain PATH`".to_owned(),
     }
 }
 

@@ -8,9 +8,27 @@ use serde_json::{Value, json};
 use super::call::{find, send};
 use super::secret::confirm;
 use super::{Call, Command, Outcome, input};
-use crate::cli::output::text;
+use crate::cli::client::one_line;
+use crate::cli::ending::Exit;
+use crate::cli::flag::Kind::{List, Name};
+use crate::cli::flag::{Flag, flag};
+use crate::cli::output::{table, text};
 
 const API: &str = "sys/policies/acl";
+
+const SUBJECT: &[Flag] = &[
+    flag(
+        "accessor",
+        Name,
+        "Explain this accessor's token instead of your own",
+    ),
+    flag(
+        "policy",
+        List,
+        "Explain this policy instead of a token; may be repeated",
+    )
+    .sets("policies"),
+];
 
 pub(super) const COMMANDS: &[Command] = &[
     Command {
@@ -36,6 +54,12 @@ pub(super) const COMMANDS: &[Command] = &[
         about: "Create or replace a policy; FILE may be - for standard input",
         flags: &[],
         run: write,
+    },
+    Command {
+        usage: "policy explain PATH",
+        about: "Show the capabilities on a path, and which rule decides them",
+        flags: &[SUBJECT],
+        run: explain,
     },
     Command {
         usage: "policy delete NAME",
@@ -70,4 +94,62 @@ fn write(call: &Call) -> Outcome {
     };
     let response = call.put(&format!("{API}/{name}"), &json!({"policy": rules}))?;
     confirm(&response, &format!("Uploaded policy: {name}"))
+}
+
+fn explain(call: &Call) -> Outcome {
+    if call.text("accessor").is_some() && call.list("policy").next().is_some() {
+        return Err(Exit::local("pass either -accessor or -policy, not both"));
+    }
+    let mut body = call.body(SUBJECT);
+    // A final slash matters: it names a folder to list.
+    body["path"] = call.arguments[0].trim_start_matches('/').into();
+    let data = &call.put("sys/policies/explain", &body)?["data"];
+    call.output.data(data, || {
+        let mut parts = vec![format!(
+            "Capabilities on {}: {}\n{}",
+            line(&data["path"]),
+            line(&data["capabilities"]),
+            line(&data["summary"])
+        )];
+        let rules = items(&data["rules"]).map(|rule| {
+            let verb = if rule["decides"] == true {
+                "decides"
+            } else {
+                "does not decide"
+            };
+            let mut cells = ["policy", "path", "capabilities"]
+                .map(|it| line(&rule[it]))
+                .to_vec();
+            cells.push(format!("{verb}: {}", line(&rule["reason"])));
+            cells
+        });
+        let policies = items(&data["policies"]).map(|policy| {
+            ["name", "sources", "note"]
+                .map(|it| line(&policy[it]))
+                .to_vec()
+        });
+        for (titles, rows) in [
+            (
+                &["Policy", "Rule", "Capabilities", "Result"][..],
+                Vec::from_iter(rules),
+            ),
+            (&["Policy", "From", "Note"], Vec::from_iter(policies)),
+        ] {
+            parts.extend((!rows.is_empty()).then(|| table(titles, rows)));
+        }
+        parts.extend(items(&data["hints"]).map(|hint| format!("Hint: {}", line(hint))));
+        parts.join("\n\n")
+    })
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+/// A text, or a list of texts, without control characters.
+fn line(value: &Value) -> String {
+    match value.is_array() {
+        true => Vec::from_iter(items(value).map(line)).join(", "),
+        false => one_line(&text(value)),
+    }
 }

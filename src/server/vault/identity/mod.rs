@@ -222,6 +222,17 @@ impl Identity {
             .collect()
     }
 
+    /// The kind, id and name of each entity and group that has `policy`.
+    pub(super) fn sources_of(&self, policy: &str) -> Vec<[&str; 3]> {
+        let entities = (self.candidates().iter())
+            .map(|it| (["entity", it.id.as_str(), it.name.as_str()], &it.policies));
+        let groups = (self.groups.iter())
+            .map(|it| (["group", it.id.as_str(), it.name.as_str()], &it.policies));
+        let has = |names: &[String]| names.iter().any(|it| it.trim().to_lowercase() == policy);
+        let sources = entities.chain(groups).filter(|(_, names)| has(names));
+        sources.map(|(source, _)| source).collect()
+    }
+
     /// Distinguishes this identity from others, but not from its earlier states.
     pub(super) fn cache_key(&self) -> String {
         match &self.subject {

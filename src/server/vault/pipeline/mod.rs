@@ -14,6 +14,7 @@ mod diagnostic_routes;
 mod documentation;
 mod endpoint;
 mod endpoint_routes;
+mod explanation;
 mod host;
 mod locked_users;
 mod lockout;

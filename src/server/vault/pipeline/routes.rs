@@ -49,6 +49,7 @@ static SYSTEM: LazyLock<Vec<Route>> = LazyLock::new(|| {
         endpoint_routes::routes(),
         super::diagnostic_routes::routes(),
         documentation::routes(),
+        super::explanation::routes(),
         lend!(@ caller, sys_paths::routes(), mount_paths::secrets_routes()),
         lend!(@ caller, mount_paths::auth_routes(), remount::routes()),
         lend!(@ drop, policies::routes(), policies::passwords::routes()),

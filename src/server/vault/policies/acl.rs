@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
+pub(crate) use self::explanation::{Candidate, Outcome};
 use super::capabilities::Capabilities;
 use super::patterns::candidates;
 use super::permissions::Permissions;
@@ -475,5 +476,6 @@ impl<'a> Rank<'a> {
     }
 }
 
+mod explanation;
 #[cfg(test)]
 mod tests;

@@ -15,7 +15,7 @@ mod rules;
 pub(super) mod store;
 pub(crate) mod template;
 
-pub(super) use acl::{Acl, Ask, Fold, Operation};
+pub(super) use acl::{Acl, Ask, Candidate, Fold, Operation, Outcome};
 
 pub(super) use requests::routes;
 pub(super) use store::{policy_exists, put_built_in, unenforceable_policies};

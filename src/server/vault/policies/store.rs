@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::acl::Acl;
 use super::rules::{Pattern, Policy, Rule};
-use super::template::{Rendered, render};
+use super::template::{Rendered, could_match, render};
 use crate::membership::timestamp::Timestamp;
 use crate::types::StoredValue;
 use crate::vault::identity::Identity;
@@ -230,6 +230,14 @@ pub(crate) struct CachedAcl {
 }
 
 impl CachedAcl {
+    /// The templated paths that lack a value, and that some value could make match `path`.
+    pub(crate) fn unfilled_templates(&self, path: &str) -> impl Iterator<Item = &str> {
+        let unfilled = (self.substitutions.iter())
+            .filter(|(.., result)| matches!(result, None | Some(Rendered::Unassigned(_))));
+        let templates = unfilled.map(|(template, ..)| template.as_str());
+        templates.filter(move |template| could_match(template, path))
+    }
+
     fn fits(&self, identity: Option<&Identity>) -> bool {
         self.substitutions
             .iter()
@@ -291,6 +299,19 @@ pub(crate) async fn cached_acl(
     };
     insert_bounded(cache, key, cached.clone());
     Ok(cached)
+}
+
+/// The share of one policy in an ACL; `None` if it does not exist. It bypasses the cache of ACLs,
+/// so that explanations do not evict what requests need.
+pub(crate) async fn part_of_acl(
+    session: &Session,
+    (name, may_grant): (&str, bool),
+    identity: Option<&Identity>,
+) -> Result<Option<CachedAcl>> {
+    let (policy, entry) = find(session, name).await?;
+    let key = (vec![name.to_owned()], usize::from(may_grant), None);
+    let part = policy.map(|_| merge(session, &key, vec![entry], identity));
+    part.transpose()
 }
 
 /// Builds the ACL of `key`, whose policies are stored as `entries`.

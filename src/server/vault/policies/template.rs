@@ -67,6 +67,13 @@ pub(crate) fn expand(template: &str, identity: Option<&Identity>) -> Option<Stri
     }
 }
 
+/// Whether some values for its selectors could make `template` match `path`.
+pub(super) fn could_match(template: &str, path: &str) -> bool {
+    let literals = template.split("{{").map(|it| it.rsplit("}}").next());
+    let glob = glob_of(&Vec::from_iter(literals.flatten()).join("*"));
+    crate::logical::glob::matches(&glob, path)
+}
+
 /// A glob that matches at least what a rule for `path` does.
 pub(super) fn glob_of(path: &str) -> String {
     let segments = path.trim_start_matches('/').split('/');

@@ -250,7 +250,7 @@ impl TokenEntry {
     }
 
     /// Why Holdfast cannot enforce this token's restrictions, if it cannot.
-    fn unenforceable(&self) -> Option<&'static str> {
+    pub(super) fn unenforceable(&self) -> Option<&'static str> {
         if !["", "root"].contains(&self.namespace_id.as_str()) {
             return Some("permission denied: Holdfast does not support tokens of a namespace");
         }
