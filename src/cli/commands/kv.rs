@@ -8,10 +8,11 @@ use super::call::{find, has_status, send, trimmed};
 use super::logical::{SNAPSHOT, change, list, missing};
 use super::secret::{confirm, data_rows, show, show_or, warn};
 use super::{Call, Command, Outcome};
+use crate::cli::client::Client;
 use crate::cli::ending::Exit;
 use crate::cli::flag::Kind::{Duration, Integer, List, Pairs, Switch, Text};
 use crate::cli::flag::{Flag, flag};
-use crate::cli::output::{pairs, print};
+use crate::cli::output::{cell, pairs, print, table};
 
 pub(super) const MOUNT: &[Flag] = &[flag(
     "mount",
@@ -99,6 +100,12 @@ pub(super) const COMMANDS: &[Command] = &[
                 false,
             )
         },
+    },
+    Command {
+        usage: "kv search KEY WORD...",
+        about: "List the secrets below a folder whose paths contain every word, in any case",
+        flags: &[MOUNT],
+        run: search,
     },
     Command {
         usage: "kv delete KEY",
@@ -351,6 +358,41 @@ fn patch(call: &Call) -> Outcome {
         };
     }
     write_version(call, Method::PUT, &path, data, cas.or(Some(version)))
+}
+
+fn search(call: &Call) -> Outcome {
+    call.refuse_curl()?;
+    let (key, words) = (
+        Key::locate_in_kv(call)?,
+        call.arguments[1..].join(" ").to_lowercase(),
+    );
+    let mut names = all_keys(&call.client, &key.path("metadata"), json!({"scan": true}))?;
+    names.retain(|name| {
+        let name = name.to_lowercase();
+        words.split_whitespace().all(|word| name.contains(word))
+    });
+    ensure!(!names.is_empty(), "No secret below {} matches", key.full);
+    let paths = Vec::from_iter(names.iter().map(|name| format!("{}/{name}", key.full)));
+    let rows = paths.iter().map(|path| vec![path.clone()]);
+    call.output
+        .data(&json!(paths), || table(&["Secrets"], rows))
+}
+
+/// Every page of a list or scan, because a policy's `pagination_limit` shortens one without notice.
+pub(super) fn all_keys(
+    client: &Client,
+    path: &str,
+    mut query: Value,
+) -> anyhow::Result<Vec<String>> {
+    let mut keys = Vec::new();
+    while let Some(page) = find(client, path, &query)?
+        && let Some(names) = page["data"]["keys"].as_array()
+        && let Some(last) = names.last().filter(|last| **last != query["after"])
+    {
+        keys.extend(names.iter().filter(|it| *it != "").map(cell));
+        query["after"] = last.clone();
+    }
+    Ok(keys)
 }
 
 fn rollback(call: &Call) -> Outcome {

@@ -4,9 +4,12 @@
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
+use std::ops::ControlFlow;
 use std::path::Path;
+use std::time::SystemTime;
 
 use anyhow::{Context, bail, ensure};
+use holdfast_formats::timestamp::Timestamp;
 use holdfast_server::vault::Point;
 use http::{Method, StatusCode};
 use serde::Serialize;
@@ -14,8 +17,9 @@ use serde_json::{Map, Value, json};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-use super::call::{find, has_status, send};
-use super::kv::{Key, MOUNT};
+use super::call::{exchange, find, has_status, send};
+use super::kv::{Key, MOUNT, all_keys};
+use super::kv_history::{Then, version_at};
 use super::logical::{SNAPSHOT, recover_method};
 use super::{Call, Command, Outcome};
 use crate::cli::client::{Client, Refused, one_line};
@@ -63,7 +67,8 @@ fn run(call: &Call) -> Outcome {
     if call.text("unseal-key-file").is_some() && call.text("snapshot").is_none() {
         return Err(Exit::local("-unseal-key-file needs -snapshot"));
     }
-    Point::parse(call.text("at"), call.text("index")).map_err(Exit::local)?;
+    let point = Point::parse(call.text("at"), call.text("index")).map_err(Exit::local)?;
+    let parsed = SystemTime::now();
     match call.argument(0) {
         Some("") => return Err(Exit::local("KEY is empty; omit it for the whole mount")),
         Some(key) if key.ends_with('/') && !call.is_set("recursive") => {
@@ -74,14 +79,36 @@ fn run(call: &Call) -> Outcome {
     let key = Key::locate_in_kv(call)?;
     let stop = on_interrupt()?;
     if let Some(id) = call.text("snapshot-id") {
-        return Recovery::run(call, &key, (id, &Value::Null), &stop);
+        return Recovery::run(call, &key, (Source::Snapshot(id), &Value::Null), &stop);
     }
-    let (id, at) = begin_load(call, &stop)?;
+    let (id, at) = match (begin_load(call, &stop), point) {
+        (Err(error), Some(point)) if lacks_archive(&error) => {
+            let (Point::Time(time), true) = (point, key.is_versioned()) else {
+                bail!(
+                    "{error:#}\nHint: without continuous archiving, use -snapshot, or -at on a KV \
+                     version 2 mount"
+                );
+            };
+            let at = on_server_clock(call, time, parsed)?;
+            if call.output.is_table() {
+                eprintln!(
+                    "using the secrets' own versions at {at}, because no archive is available"
+                );
+            }
+            return Recovery::run(
+                call,
+                &key,
+                (Source::Versions(at), &json!(at.to_string())),
+                &stop,
+            );
+        }
+        (begun, _) => begun?,
+    };
     let loading = stop.run_until_cancelled(await_loaded(&call.client, &id));
     let loaded = Handle::current().block_on(loading).context(INTERRUPTED);
     let outcome = loaded
         .flatten()
-        .and_then(|()| Recovery::run(call, &key, (&id, &at), &stop));
+        .and_then(|()| Recovery::run(call, &key, (Source::Snapshot(&id), &at), &stop));
     let path = format!("{LOADED}/{id}");
     if let Err(error) = send(&call.client, Method::DELETE, &path, &json!({"force": true})) {
         eprintln!("warning: the snapshot may still be loaded: {error:#}");
@@ -90,6 +117,40 @@ fn run(call: &Call) -> Outcome {
 }
 
 const INTERRUPTED: &str = "interrupted";
+const NEEDS_ARCHIVE: &str = "-snapshot with an earlier backup, or -at with continuous archiving";
+
+/// Whether the cluster archives no changes, or the token may not use the archive.
+fn lacks_archive(error: &anyhow::Error) -> bool {
+    let statuses = [StatusCode::FORBIDDEN, StatusCode::NOT_FOUND];
+    statuses.into_iter().any(|status| has_status(error, status))
+        || says(error, "continuous=true")
+        || says(error, "raft storage is not in use")
+}
+
+/// The time that `-at` means for the server, whose clock stamps the versions. `microseconds` is
+/// what it meant for this host at `parsed`.
+fn on_server_clock(
+    call: &Call,
+    microseconds: u64,
+    parsed: SystemTime,
+) -> anyhow::Result<Timestamp> {
+    let query = json!({"standbyok": true});
+    let health = exchange(&call.client.preflight(), Method::GET, "sys/health", &query)?;
+    let seconds = |time: SystemTime| {
+        let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH);
+        since_epoch.unwrap_or_default().as_secs().cast_signed()
+    };
+    let server = health.json["server_time_utc"].as_i64();
+    let server = server.context("sys/health did not return the server's time")?;
+    let offset = server - server.clamp(seconds(parsed), seconds(SystemTime::now().max(parsed)));
+    let is_age = call.text("at").is_some_and(|at| !at.contains(':'));
+    let at = Timestamp {
+        seconds: (microseconds / 1_000_000).cast_signed() + if is_age { offset } else { 0 },
+        nanoseconds: (microseconds % 1_000_000) as u32 * 1000,
+    };
+    ensure!(at.seconds <= server, "{at} is in the future");
+    Ok(at)
+}
 
 /// The first signal lets the current request finish; the second exits at once.
 fn on_interrupt() -> anyhow::Result<CancellationToken> {
@@ -140,11 +201,20 @@ fn says(error: &anyhow::Error, text: &str) -> bool {
     refused.is_some_and(|refused| refused.errors.iter().any(|error| error.contains(text)))
 }
 
+/// Where the earlier state comes from.
+#[derive(Clone, Copy)]
+enum Source<'a> {
+    /// The id of a loaded snapshot.
+    Snapshot(&'a str),
+    /// The versions that were current at this time.
+    Versions(Timestamp),
+}
+
 struct Recovery<'a> {
     call: &'a Call,
     client: Client,
     key: &'a Key,
-    snapshot_id: &'a str,
+    source: Source<'a>,
     rows: Vec<Row>,
 }
 
@@ -163,6 +233,7 @@ struct Row {
 
 const SKIPPED: &str = "skipped";
 const FAILED: &str = "failed";
+const RACED: &str = "another client wrote meanwhile";
 
 /// A secret's current version.
 struct Version {
@@ -176,7 +247,7 @@ impl<'a> Recovery<'a> {
     fn run(
         call: &'a Call,
         key: &'a Key,
-        (snapshot_id, at): (&'a str, &Value),
+        (source, at): (Source<'a>, &Value),
         stop: &CancellationToken,
     ) -> Outcome {
         let mut client = call.client.clone();
@@ -185,7 +256,7 @@ impl<'a> Recovery<'a> {
             call,
             client,
             key,
-            snapshot_id,
+            source,
             rows: Vec::new(),
         };
         let (outcome, rows) = (recovery.walk(stop), recovery.rows);
@@ -204,6 +275,13 @@ impl<'a> Recovery<'a> {
             outcome => outcome?,
         }
         let count = |result| rows.iter().filter(|row| row.result == result).count();
+        let may_lack_some = call.is_set("recursive") || count(SKIPPED) == rows.len();
+        if matches!(source, Source::Versions(_)) && may_lack_some {
+            eprintln!(
+                "A secret that `kv metadata delete` removed has no versions left. It needs \
+                 {NEEDS_ARCHIVE}."
+            );
+        }
         ensure!(
             count(FAILED) == 0,
             "{} of {} paths failed",
@@ -244,9 +322,7 @@ impl<'a> Recovery<'a> {
             };
             let reason = match outcome {
                 Ok(()) => continue,
-                Err(error) if says(&error, "check-and-set") => {
-                    "another client wrote meanwhile".to_owned()
-                }
+                Err(error) if says(&error, "check-and-set") => RACED.to_owned(),
                 Err(error) if has_status(&error, StatusCode::FORBIDDEN) => {
                     // A policy for `folder/*` does not cover a secret with the folder's name.
                     if is_recursive && path == *root && self.read(root, &self.then()).is_err() {
@@ -274,23 +350,21 @@ impl<'a> Recovery<'a> {
 
     /// The query that selects the earlier state.
     fn then(&self) -> Value {
-        json!({"read_snapshot_id": self.snapshot_id})
+        match self.source {
+            Source::Snapshot(id) => json!({"read_snapshot_id": id}),
+            Source::Versions(_) => json!({}),
+        }
     }
 
     /// Adds what the folder held then and what it holds now.
     fn list(&self, folder: &str, paths: &mut BTreeSet<String>) -> Outcome {
         let path = self.key.path_of(folder, "metadata");
-        for mut query in [self.then(), json!({})] {
+        let mut queries = vec![self.then(), json!({})];
+        queries.dedup();
+        for mut query in queries {
             query["list"] = true.into();
-            // A policy's `pagination_limit` shortens a list without notice.
-            while let Some(page) = find(&self.client, &path, &query)?
-                && let Some(names) = page["data"]["keys"].as_array()
-                && let Some(last) = names.last().filter(|last| **last != query["after"])
-            {
-                let names = names.iter().filter(|it| *it != "");
-                paths.extend(names.map(|name| format!("{folder}{}", cell(name))));
-                query["after"] = last.clone();
-            }
+            let names = all_keys(&self.client, &path, query)?;
+            paths.extend(names.iter().map(|name| format!("{folder}{name}")));
         }
         Ok(())
     }
@@ -309,10 +383,20 @@ impl<'a> Recovery<'a> {
     }
 
     fn recover(&mut self, secret: &str) -> Outcome {
-        let (then, now) = (
-            self.read(secret, &self.then())?,
-            self.read(secret, &Value::Null)?,
-        );
+        let then = match self.source {
+            Source::Snapshot(_) => self.read(secret, &self.then())?,
+            Source::Versions(at) => match self.read_version_at(secret, at)? {
+                ControlFlow::Continue(version) => version,
+                ControlFlow::Break(row) => {
+                    self.rows.push(Row {
+                        path: secret.to_owned(),
+                        ..row
+                    });
+                    return Ok(());
+                }
+            },
+        };
+        let now = self.read(secret, &Value::Null)?;
         let mut row = Row {
             path: secret.to_owned(),
             ..Row::default()
@@ -321,6 +405,9 @@ impl<'a> Recovery<'a> {
             None if then.number == 0 && now.number == 0 && now.data.is_none() => return Ok(()),
             None => {
                 let reason = match then.number {
+                    0 if matches!(self.source, Source::Versions(_)) => {
+                        "its first version is later".to_owned()
+                    }
                     0 => "did not exist then".to_owned(),
                     number => {
                         format!("version {number} was deleted or destroyed then, or has expired")
@@ -333,7 +420,7 @@ impl<'a> Recovery<'a> {
                 row.compare(data, &now.data.unwrap_or_default());
                 (row.result, row.version) = match self.call.is_set("dry-run") {
                     true => ("would recover", None),
-                    false => ("recovered", self.write(secret, now.number)?),
+                    false => ("recovered", self.write(secret, data, now.number)?),
                 };
             }
         }
@@ -341,14 +428,89 @@ impl<'a> Recovery<'a> {
         Ok(())
     }
 
-    /// Returns the new version. The server copies the data, so that it stays exact.
-    fn write(&self, secret: &str, current: u64) -> anyhow::Result<Option<u64>> {
-        let mut query = json!({"recover_snapshot_id": self.snapshot_id});
-        if self.key.is_versioned() {
-            query["cas"] = current.into();
+    /// The version that was current at `at`, or the secret's result if its data cannot be read.
+    fn read_version_at(
+        &self,
+        secret: &str,
+        at: Timestamp,
+    ) -> anyhow::Result<ControlFlow<Row, Version>> {
+        let path = self.key.path_of(secret, "metadata");
+        let metadata = &find(&self.client, &path, &Value::Null)?.unwrap_or_default()["data"];
+        let row = |result, reason| Row {
+            result,
+            reason: Some(reason),
+            ..Row::default()
+        };
+        let (number, expires) = match version_at(metadata, at) {
+            Then::Live { number, expires } => (number, expires),
+            Then::Absent => {
+                return Ok(ControlFlow::Continue(Version {
+                    data: None,
+                    number: 0,
+                }));
+            }
+            Then::Deleted(number) => {
+                return Ok(ControlFlow::Continue(Version { data: None, number }));
+            }
+            Then::Lost(reason) => {
+                let reason = format!("{reason}; it needs {NEEDS_ARCHIVE}");
+                return Ok(ControlFlow::Break(row(FAILED, reason)));
+            }
+        };
+        let version = self.read(secret, &json!({"version": number}))?;
+        if version.data.is_some() || expires {
+            return Ok(ControlFlow::Continue(Version { number, ..version }));
         }
+        // A deleted version cannot be read, so it can only be undeleted.
+        let undeletes = format!("undeletes version {number}");
+        Ok(ControlFlow::Break(
+            if metadata["current_version"] != number {
+                row(
+                    FAILED,
+                    format!(
+                        "version {number} was current then, but is deleted; run `holdfast kv undelete \
+                 -versions={number}` on the secret, and try again"
+                    ),
+                )
+            } else if self.call.is_set("dry-run") {
+                row("would recover", undeletes)
+            } else {
+                let path = self.key.path_of(secret, "undelete");
+                send(
+                    &self.client,
+                    Method::PUT,
+                    &path,
+                    &json!({"versions": [number]}),
+                )?;
+                let is_back = self.read(secret, &Value::Null)?;
+                match is_back.number == number && is_back.data.is_some() {
+                    true => row("recovered", undeletes),
+                    false => row(FAILED, RACED.to_owned()),
+                }
+            },
+        ))
+    }
+
+    /// Returns the new version. The server copies the data from a snapshot itself.
+    fn write(
+        &self,
+        secret: &str,
+        data: &Map<String, Value>,
+        current: u64,
+    ) -> anyhow::Result<Option<u64>> {
+        let (method, fields) = match self.source {
+            Source::Snapshot(id) if self.key.is_versioned() => (
+                recover_method(),
+                json!({"recover_snapshot_id": id, "cas": current}),
+            ),
+            Source::Snapshot(id) => (recover_method(), json!({"recover_snapshot_id": id})),
+            Source::Versions(_) => (
+                Method::PUT,
+                json!({"data": data, "options": {"cas": current}}),
+            ),
+        };
         let path = self.key.path_of(secret, "data");
-        Ok(send(&self.client, recover_method(), &path, &query)?["data"]["version"].as_u64())
+        Ok(send(&self.client, method, &path, &fields)?["data"]["version"].as_u64())
     }
 }
 

@@ -12,6 +12,7 @@ mod events;
 mod events_stream;
 mod input;
 mod kv;
+mod kv_history;
 mod kv_recover;
 mod lease;
 mod logical;
