@@ -81,7 +81,8 @@ def test_deciding_rules_give_what_requests_get(cluster, seed):
     for _ in range(10):
         for name in "abc":
             grants = ["read", "delete", "read delete", "deny"]
-            policy(cluster, name, {path("ab+", ["", "/a*", "/*"]): rng.choice(grants) for _ in "123"})
+            paths = [path("ab+", ["", "/a*", "/*"]) for _ in range(3)]
+            policy(cluster, name, {it: rng.choice(grants) for it in paths})
         holder = token(cluster, *"abc")
         for asked in {path("ab", [""]) for _ in range(6)}:
             found = explain(cluster, asked, accessor=holder["accessor"])
