@@ -27,7 +27,7 @@ export function render() {
   byId("account-expiry").className = end - Date.now() < WARNING_MS ? "badge warn" : "";
   setFacts(byId("account-facts"), token ? facts(token) : []);
   const fate = isTokenOwned()
-    ? "Signing out, reloading or closing the tab revokes this token, even if you have copied it."
+    ? "Signing out revokes this token, even if you have copied it. Closing the tab does not."
     : "This token stays valid after you sign out.";
   setText(byId("account-note"), `${lookup.note("auth/token/lookup-self")} ${fate}`);
   show("account-renew", token?.renewable ?? lookup.isDenied);

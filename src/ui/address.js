@@ -1,4 +1,5 @@
-// The URL of a folder or secret: `#/secrets/PATH?version=N`. A browser sends no fragment to a server.
+// The URL of a folder or secret, `#/secrets/PATH?version=N`, and of the pages of other views,
+// `#/VIEW/NAME/NAME?MODE`. A browser sends no fragment to a server.
 
 import { encodePath } from "./api.js";
 
@@ -15,6 +16,18 @@ export function parse() {
   const [, path, version] = /^([^?]*)(?:\?version=(\d{1,15}))?$/.exec(location.hash.slice(ROOT.length)) ?? [];
   if (path === undefined) throw new Error("a secret's URL takes only ?version=NUMBER");
   return { path: decodeURIComponent(path), version: Number(version) || undefined };
+}
+
+/** A name is one segment, even if it has slashes. @param {string} view @param {string[]} names */
+export function to(view, ...names) {
+  return ["#", view, ...names.map(encodeURIComponent)].join("/");
+}
+
+/** What the URL names in a view other than that of secrets. */
+export function within(/** @type {string} */ view) {
+  const [path, mode = ""] = location.hash.split("?");
+  const [, named, ...names] = path.split("/");
+  return named === view ? { names: names.filter(Boolean).map(decodeURIComponent), mode } : {};
 }
 
 /** Changes the URL without a `hashchange` event. */

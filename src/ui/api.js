@@ -1,8 +1,9 @@
-// Requests to the node that served the web UI. The token exists only in memory.
+// Requests to the node that served the web UI.
 
 /** @import { Capabilities } from "./types.js" */
 
 const READ_TIMEOUT_MS = 10_000;
+const PAGE_KEYS_MAX = 5000;
 
 let token = "";
 let session = 0;
@@ -57,6 +58,37 @@ export async function read(path, options) {
 export async function readText(path, options) {
   const response = await send(path, { ...options, signal: AbortSignal.timeout(READ_TIMEOUT_MS) });
   return response.text().catch(lost);
+}
+
+/**
+ * Yields every page of a list or scan.
+ * @param {string} folder Not encoded.
+ * @param {"list" | "scan"} operation
+ */
+export async function* pages(folder, operation) {
+  let limit = `&limit=${PAGE_KEYS_MAX}`;
+  for (let after = ""; ;) {
+    const url = `${encodePath(folder)}?${operation}=true&after=${encodeURIComponent(after)}`;
+    // A policy's `pagination_limit` denies a larger limit, and shortens a page that has none.
+    const page = await read(url + limit).catch((error) => {
+      if (statusOf(error) !== 403 || !limit) throw error;
+      limit = "";
+      return read(url);
+    }).catch(except(404));
+    /** @type {string[]} */
+    const keys = page?.keys ?? [];
+    if (keys.length === 0 || keys.at(-1) === after) return;
+    yield keys;
+    if (limit && keys.length < PAGE_KEYS_MAX) return;
+    after = keys[keys.length - 1];
+  }
+}
+
+/** @param {string} folder Not encoded. */
+export async function listAll(folder) {
+  const all = [];
+  for await (const keys of pages(folder, "list")) all.push(keys);
+  return all.flat();
 }
 
 /**

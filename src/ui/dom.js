@@ -6,6 +6,8 @@ import { describe } from "./format.js";
 /** @typedef {"good" | "warn" | "bad" | ""} Tone */
 /** @typedef {[name: string, value: string, tone?: Tone]} Fact */
 
+export const MASK = "••••••••";
+
 /** @param {string} id */
 export function byId(id) {
   const element = document.getElementById(id);
@@ -36,6 +38,19 @@ export function createButton(/** @type {string} */ text, /** @type {() => unknow
   button.type = "button";
   onClick(button, act);
   return button;
+}
+
+/** A value that enters the DOM only while its button shows it. */
+export function createMasked(/** @type {string} */ name, /** @type {string} */ value) {
+  const cell = create("code", "", MASK);
+  const toggle = createButton("Show", () => {
+    const isMasked = toggle.textContent === "Hide";
+    setText(cell, isMasked ? MASK : value);
+    setText(toggle, isMasked ? "Show" : "Hide");
+    toggle.ariaLabel = `${toggle.textContent}: ${name}`;
+  });
+  toggle.ariaLabel = `Show: ${name}`;
+  return { cell, toggle };
 }
 
 /** Runs `act` on a click, and shows its error in the notice. */
@@ -118,11 +133,11 @@ export function setProgress(/** @type {string} */ id, /** @type {string} */ text
 /**
  * Runs `action` when a form is submitted, one at a time, and shows its error in the form.
  * The button is only marked as disabled, because disabling it would drop the focus.
- * @param {string} id
+ * @param {string | HTMLElement} target The form or its id.
  * @param {() => Promise<void>} action
  */
-export function onSubmit(id, action) {
-  const form = byId(id);
+export function onSubmit(target, action) {
+  const form = typeof target === "string" ? byId(target) : target;
   const [button, message] = ["button:not([type])", ".error"].map((it) => form.querySelector(it));
   form.addEventListener("submit", async (event) => {
     event.preventDefault();

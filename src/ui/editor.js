@@ -6,6 +6,7 @@ import { confirm } from "./dialog.js";
 import { byId, create, guardUnload, input, notify, onSubmit, setText, show } from "./dom.js";
 import * as fields from "./fields.js";
 import { reason } from "./format.js";
+import * as importing from "./import.js";
 import { save } from "./kv.js";
 
 /**
@@ -57,6 +58,7 @@ export function close() {
   draft?.allowUnload();
   draft = undefined;
   fields.fill({});
+  importing.reset();
   setText(byId("editor-note"), "");
   show("editor", false);
 }

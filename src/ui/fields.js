@@ -21,6 +21,13 @@ export function text() {
   return JSON.stringify(read(), null, 2);
 }
 
+/** Adds keys to the inputs, and returns those that had another value. */
+export function merge(/** @type {Map<string, string>} */ values) {
+  const present = new Map(Object.entries(read()));
+  fill(Object.fromEntries([...present, ...values]));
+  return [...values.keys()].filter((key) => present.has(key) && present.get(key) !== values.get(key));
+}
+
 /** Masks the values that the user has revealed in rows. */
 export function mask() {
   for (const row of rows.keys()) if (!row.querySelector(".masked")) row.querySelector("button")?.click();

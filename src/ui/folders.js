@@ -9,6 +9,7 @@ import { describe, reason } from "./format.js";
 import { isFolder, list, listUpTo, locate, mounts, PAGE_SIZE } from "./kv.js";
 import { watch } from "./live.js";
 import * as recover from "./recover.js";
+import * as search from "./search.js";
 import * as secret from "./secret.js";
 import { isRejected, isSignedIn } from "./state.js";
 import { isInView } from "./views.js";
@@ -34,10 +35,14 @@ export function render() {
     setText(byId("path-error"), "");
     editor.close();
     secret.close();
+    search.clear();
     enter("");
   } else if (isShown && !wasShown) {
     isUsed = true;
-    browse(folder);
+    // The mount may have been disabled in another view.
+    const isGone = folder !== "" && !mounts().some(({ mount }) => folder.startsWith(mount));
+    if (isGone && !editor.isOpen()) secret.close();
+    browse(isGone ? "" : folder);
     follow();
   } else if (!isShown && wasShown) {
     secret.hideValues();
@@ -120,6 +125,7 @@ function enter(/** @type {string} */ path) {
   [folder, last] = [path, ""];
   round++;
   input("path").value = path;
+  search.enter(path);
   const mount = mounts().find((it) => path.startsWith(it.mount))?.mount ?? "";
   const names = [mount, ...path.slice(mount.length).split(/(?<=\/)/)].filter(Boolean);
   const links = names.map((name, at) => createButton(name, () => go(names.slice(0, at + 1).join(""))));

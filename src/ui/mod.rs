@@ -20,6 +20,7 @@ impl Asset {
         let name = match path.strip_prefix(ROOT)? {
             "" => "index.html",
             name if is_oidc_callback(name) => "callback.html",
+            name if is_bookmark(name) => "bookmark.html",
             name => name,
         };
         ASSETS.iter().find(|asset| asset.name == name)
@@ -49,6 +50,11 @@ fn is_oidc_callback(name: &str) -> bool {
         .is_some_and(|rest| rest.ends_with("/oidc/callback"))
 }
 
+/// A page of OpenBao's UI. `bookmark.js` opens the view that corresponds to it.
+fn is_bookmark(name: &str) -> bool {
+    name == "vault" || (name.starts_with("vault/") && !name.ends_with("/oidc/callback"))
+}
+
 /// `form-action` keeps a key out of the URL if a form is submitted before its script loads.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
     img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; \
@@ -62,40 +68,59 @@ macro_rules! embed {
 
 const ASSETS: &[Asset] = embed![
     "index.html",
+    "bookmark.html",
     "callback.html",
     "icon.svg",
     "style.css",
     "account.js",
+    "acl.js",
     "address.js",
     "api.js",
     "archive.js",
+    "bookmark.js",
     "callback.js",
     "change.js",
     "chart.js",
+    "compare.js",
+    "credentials.js",
     "dialog.js",
     "dom.js",
+    "dotenv.js",
     "download.js",
     "earlier.js",
     "editor.js",
+    "explain.js",
     "fields.js",
     "folders.js",
     "format.js",
     "graphs.js",
+    "import.js",
     "init.js",
+    "inputs.js",
     "join.js",
     "json.js",
     "kv.js",
+    "listed.js",
     "live.js",
+    "logins.js",
     "main.js",
     "members.js",
+    "mounts.js",
     "oidc.js",
+    "policies.js",
     "poll.js",
     "recover.js",
+    "remembered.js",
     "replication.js",
     "restore.js",
     "schedules.js",
+    "schema.js",
+    "screen.js",
+    "search.js",
     "secret.js",
     "session.js",
+    "settings.js",
+    "source.js",
     "state.js",
     "summary.js",
     "timeline.js",

@@ -4,15 +4,15 @@
 /** @import { Version } from "./types.js" */
 import * as address from "./address.js";
 import { isUncertain } from "./api.js";
+import * as compare from "./compare.js";
 import { confirm } from "./dialog.js";
-import { byId, copyText, create, createButton, createRow, keepFocus, notify, setText, show } from "./dom.js";
+import { byId, copyText, create, createButton, createRow, keepFocus, MASK } from "./dom.js";
+import { notify, setText, show } from "./dom.js";
 import * as editor from "./editor.js";
 import { mask } from "./fields.js";
 import { dateTime, reason } from "./format.js";
 import * as kv from "./kv.js";
 import * as recover from "./recover.js";
-
-const MASK = "••••••••";
 
 /** Fires `change` after a write that may have added or removed a name, and `open` on showing a secret. */
 export const changes = new EventTarget();
@@ -36,6 +36,7 @@ export async function open(place, version) {
   const secret = await arrival;
   if (started === round) {
     pinned = version;
+    compare.clear();
     revealed.clear();
     fill(secret);
     changes.dispatchEvent(new Event("open"));
@@ -75,6 +76,7 @@ export function showRecovered() {
 
 export function hideValues() {
   revealed.clear();
+  compare.clear();
   fill(shown);
   mask();
 }
@@ -101,6 +103,7 @@ function fill(secret) {
   const versions = secret?.versions.map((version) => versionRow(secret, version)) ?? [];
   byId("versions-rows").replaceChildren(...versions);
   show("versions", versions.length > 0);
+  compare.offer(secret);
 }
 
 /** @param {Secret} secret */

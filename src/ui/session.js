@@ -4,7 +4,9 @@ import { encodePath, hasToken, send, setToken, write } from "./api.js";
 import { byId, input, notify, onSubmit, setText, show, showFields } from "./dom.js";
 import { reason } from "./format.js";
 import { hasUnsavedKeys } from "./init.js";
+import { preselect } from "./listed.js";
 import * as oidc from "./oidc.js";
+import { recall, remember } from "./remembered.js";
 import { isRejected, isSecondary, isUnsealed, reset } from "./state.js";
 
 const method = input("method");
@@ -16,7 +18,15 @@ export function isTokenOwned() {
   return ownsToken;
 }
 
+/** Starts polling, with the token that the tab had before a reload. */
+export function resume() {
+  const { token, isOwned } = recall();
+  useToken(token, isOwned);
+}
+
 export function render() {
+  if (isRejected()) remember({ token: "", isOwned: false });
+  preselect();
   show("sign-in", isUnsealed() && (!hasToken() || isRejected()) && !hasUnsavedKeys());
   setText(byId("denied"), isRejected() ? "Permission denied. The token is invalid or has expired." : "");
   show("sign-out", hasToken());
@@ -42,8 +52,14 @@ byId("sign-out").addEventListener("click", () => {
   history.replaceState(null, "", location.pathname);
   signOut();
 });
-// The web UI is about to lose the token, and nothing else could revoke it.
-addEventListener("pagehide", signOut);
+// A page cannot tell a reload from a closing tab, so it revokes nothing. It does drop the token and
+// what that has read: the browser may keep the page for its back button, past a sign-out.
+addEventListener("pagehide", () => {
+  release();
+  setToken("");
+  reset();
+});
+addEventListener("pageshow", (event) => event.persisted && resume());
 
 function pastedToken() {
   const token = take("token").trim();
@@ -65,11 +81,15 @@ async function logIn() {
   return auth.client_token;
 }
 
-function signOut() {
+function release() {
   // The last chance for a request with the token.
   dispatchEvent(new Event("signout"));
   show("notice", false);
   setText(byId("notice-text"), "");
+}
+
+function signOut() {
+  release();
   if (ownsToken && !isRejected()) {
     send("auth/token/revoke-self", { method: "POST", keepalive: true }).catch((error) => {
       notify(`Signed out, but the token may stay valid until it expires: ${reason(error)}.`, "warn");
@@ -83,6 +103,7 @@ function useToken(token, isOwned) {
   if (token) oidc.cancel();
   setToken(token);
   ownsToken = isOwned;
+  remember({ token, isOwned });
   return reset();
 }
 

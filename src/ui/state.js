@@ -7,13 +7,17 @@ import { Poll, polls, updates } from "./poll.js";
 
 /**
  * @typedef {{seal: T.SealStatus, health: T.Health, join: T.JoinStatus, leader?: T.Leader}} Node
- * @typedef {{mounts: Record<string, T.Mount>, capabilities?: T.Capabilities}} Access
+ * @typedef {Record<string, T.Mount>} Mounts
+ * @typedef {{mounts: Mounts, auth: Mounts, capabilities?: T.Capabilities}} Access
  * @typedef {{members: T.Member[], failureTolerance?: number}} Cluster
  */
 
 /** The paths whose capabilities decide which panels the web UI shows. */
 const PATHS = /** @type {const} */ ([
+  "sys/auth",
   "sys/metrics",
+  "sys/mounts",
+  "sys/policies/acl/",
   "sys/storage/raft/autopilot/state",
   "sys/storage/raft/events",
   "sys/storage/raft/restore/status",
@@ -158,10 +162,10 @@ async function loadNode() {
 /** @returns {Promise<Access | undefined>} */
 async function loadAccess() {
   if (!hasToken() || !isUnsealed()) return undefined;
-  if (isSecondary()) return { mounts: {} };
+  if (isSecondary()) return { mounts: {}, auth: {} };
   // Every valid token may read this path, whatever its policies.
-  const { secret } = await read("sys/internal/ui/mounts");
-  return { mounts: secret, capabilities: await readCapabilities(PATHS) };
+  const { secret, auth } = await read("sys/internal/ui/mounts");
+  return { mounts: secret, auth, capabilities: await readCapabilities(PATHS) };
 }
 
 /** @returns {Promise<Cluster | undefined>} */

@@ -55,7 +55,13 @@
 
 /** @typedef {Record<string, string[]>} Capabilities `sys/capabilities-self`, by path */
 
-/** @typedef {{type: string, options: {version?: string} | null}} Mount `sys/internal/ui/mounts` */
+/**
+ * @typedef {object} Mount `sys/internal/ui/mounts`, `sys/mounts` and `sys/auth`
+ * @property {string} type
+ * @property {string} description
+ * @property {{version?: string} | null} options
+ * @property {string} [accessor] Absent without a token.
+ */
 
 /**
  * @typedef {object} Member A server in `autopilot/state`. The optional fields need autopilot.

@@ -77,6 +77,10 @@ class Browser:
         command(f"{element}/clear")
         command(f"{element}/value", text=text)
 
+    def send(self, selector: str, path: str) -> None:
+        """Chooses a file in a hidden file input, which `fill` cannot clear."""
+        command(f"{self.element(selector)}/value", text=path)
+
     def press(self, keys: str) -> None:
         """Sends keystrokes to whatever has the focus."""
         strokes = [{"type": kind, "value": key} for key in keys for kind in ("keyDown", "keyUp")]

@@ -37,11 +37,21 @@ class Page:
         self.browser = browser
 
     def open(self, address, token=None, view=None):
+        """Opens the web UI as a new tab would: without the token of an earlier visit."""
+        self.forget()
         self.browser.open(address)
+        if self.forget():
+            self.browser.reload()
         if token:
             self.submit("#token", token)
         if view:
             self.view(view)
+
+    def forget(self):
+        """Empties the session storage, and returns the keys that it had."""
+        if not self.browser.evaluate("location.protocol").startswith("http"):
+            return []
+        return self.browser.evaluate("[Object.keys(sessionStorage), sessionStorage.clear()][0]")
 
     def text(self, selector):
         """The visible text of all matches, with whitespace collapsed."""
@@ -145,6 +155,11 @@ def token_with(cluster, policy, **options):
     return created.json()["auth"]["client_token"]
 
 
+def manuals_policy(heading):
+    manual = (REPOSITORY / "docs/operating/ui.md").read_text()
+    return re.search(rf"(?s)## {heading}\n.*?```hcl\n(.*?)```", manual)[1]
+
+
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     autopilot = {"server_stabilization_time": '"1s"', "last_contact_threshold": '"3s"'}
@@ -156,12 +171,14 @@ def cluster(tmp_path_factory):
 @pytest.fixture
 def page(browser):
     """Fails on any script error or CSP violation, and if data became markup or was stored."""
-    yield Page(browser)
+    page = Page(browser)
+    yield page
     browser.devtools("Emulation.setTimezoneOverride", timezoneId="")
     assert [error for error in browser.errors() if "Failed to load resource" not in error] == []
     assert browser.texts("b, [src=x]") == []
-    stored = "[localStorage.length, sessionStorage.length, document.cookie, location.search]"
-    assert browser.evaluate(stored) == [0, 0, "", ""]
+    assert page.forget() in ([], ["holdfast-token"])
+    stored = "[localStorage.length, document.cookie, location.search]"
+    assert browser.evaluate(stored) == [0, "", ""]
     browser.open("about:blank")
 
 
@@ -444,6 +461,9 @@ def test_narrow_dark_screen_needs_no_sideways_scrolling(page, browser, cluster):
                 ("cluster", row("node3")),
                 ("activity", "#storage-rows tr"),
                 ("backups", "#restore"),
+                ("engines", "#engines tbody tr"),
+                ("auth", "#auth tbody tr"),
+                ("policies", "#policies li"),
                 ("secrets", "#secret-rows tr"),
             ]:
                 page.view(view)
@@ -548,8 +568,7 @@ def test_restore_to_a_time(page, browser, fresh_cluster, tmp_path):
     cluster = with_ui(fresh_cluster(1, formed=False)).form(1, 1)
     cluster.mount_kv()
     browser.devtools("Emulation.setTimezoneOverride", timezoneId="Asia/Kolkata")
-    manual = (REPOSITORY / "docs/operating/ui.md").read_text()
-    token = token_with(cluster, re.search(r"(?s)```hcl\n(.*?)```", manual)[1])
+    token = token_with(cluster, manuals_policy("Cluster"))
     page.open(cluster.nodes[0].address, token, "backups")
     page.shows("#schedules", "No snapshots are scheduled")
     assert page.text("#restore-choice") == ""

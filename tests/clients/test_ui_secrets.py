@@ -243,7 +243,6 @@ def test_url_names_a_secret_and_survives_sign_in(page, browser, cluster):
     page.shows("#notice.good", "Copied the link")
     assert browser.clipboard().endswith(f"/ui/{fragment}?version=1")
     browser.reload()
-    page.submit("#token", cluster.root_token)
     page.shows("#secret-rows", "old")
 
     press(page, "#secret", "Edit")
@@ -360,3 +359,4 @@ def test_nothing_outlives_the_token(page, cluster, ending):
         page.shows("#denied", "invalid or has expired")
     page.await_usable("#token")
     assert not holds(page, "hunter2") and not holds(page, "private")
+    assert page.forget() == []

@@ -1,5 +1,7 @@
 """Signing in to the web UI with a password or through an OIDC provider."""
 
+from urllib.parse import quote
+
 import pytest
 import test_ui
 from conftest import running
@@ -48,7 +50,7 @@ def start_oidc(page, role="", is_isolated=False):
     page.submit("#oidc-mount", "corp/sso/")
 
 
-def test_password_login_is_revoked_at_sign_out_and_reload(page, browser, cluster):
+def test_password_login_survives_a_reload_and_is_revoked_at_sign_out(page, browser, cluster):
     call(cluster, "POST", "sys/auth/userpass", type="userpass")
     root = Session(cluster.nodes[0], cluster.root_token)
     root.put("auth/userpass/users/ada", password=" pass word ")
@@ -58,14 +60,47 @@ def test_password_login_is_revoked_at_sign_out_and_reload(page, browser, cluster
     page.submit("#password", "wrong")
     page.shows("#sign-in .error", "Invalid username or password")
     page.screenshot("password")
-    for leave in (lambda: page.click("#sign-out"), lambda: page.open(cluster.nodes[0].address)):
-        page.submit("#password", " pass word ")
-        page.view("cluster")
-        assert browser.each("#password", "e.value") == [""]
-        page.shows("#account-open", "userpass-ada")
-        assert tokens(cluster, "userpass") == 1
-        leave()
-        await_that("the token to be revoked", lambda: tokens(cluster, "userpass") == 0)
+    page.submit("#password", " pass word ")
+    page.view("cluster")
+    assert browser.each("#password", "e.value") == [""]
+    browser.reload()
+    page.shows("#account-open", "userpass-ada")
+    assert tokens(cluster, "userpass") == 1
+    page.click("#sign-out")
+    await_that("the token to be revoked", lambda: tokens(cluster, "userpass") == 0)
+    assert page.forget() == []
+
+
+def test_back_button_does_not_undo_a_sign_out(page, browser, cluster):
+    address = cluster.nodes[0].address
+    page.open(address, cluster.root_token, "policies")
+    browser.open(f"{address}/ui/?again")
+    page.click("#sign-out")
+    browser.evaluate("history.back()")
+    await_that("the first page", lambda: browser.evaluate("location.hash") == "#/policies")
+    page.await_usable("#token")
+    assert browser.texts("#policies *") == []
+
+
+def test_sign_in_opens_on_the_listed_method(page, browser, cluster):
+    address, listed = cluster.nodes[0].address, {"listing_visibility": "unauth"}
+    mounts = {"a": "approle", "staff <b>%": "userpass", "z/sso": "oidc"}
+    try:
+        for path, kind in mounts.items():
+            call(cluster, "POST", f"sys/auth/{quote(path)}", type=kind, config=listed)
+        call(cluster, "POST", f"auth/{quote('staff <b>%')}/users/bo", password="secret")
+        page.open(f"{address}/ui/vault/auth?with=z%2Fsso%2F")
+        page.await_usable("#oidc-mount")
+        assert browser.each("#oidc-mount", "e.value") == ["z/sso"]
+        page.open(f"{address}/ui/vault/auth?redirect_to=%2Fvault%2Faccess")
+        page.await_usable("#username")
+        browser.fill("#username", "bo")
+        page.submit("#password", "secret")
+        page.shows("#account-open", "staff <b>%-bo")
+        page.shows("#auth", "Auth methods")
+    finally:
+        for path in mounts:
+            call(cluster, "DELETE", f"sys/auth/{quote(path)}")
 
 
 def test_unused_password_is_not_kept(page, browser, cluster):
