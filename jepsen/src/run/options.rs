@@ -10,7 +10,7 @@ use clap::{Parser, ValueEnum};
 #[derive(Clone, Debug, Parser)]
 pub struct Options {
     /// Workloads: register, set, cas, cas-kv2, kv2, tokens, token-trees, limited-writes,
-    /// secret-ids, identity, transit, crl, lease-quota, watch, snapshot, membership, removals.
+    /// secret-ids, identity, transit, crl, krl, lease-quota, watch, snapshot, membership, removals.
     /// Default: all of those. `accounts` needs PostgreSQL and runs only when named.
     /// `snapshot` restores only alone or with `membership` and `watch`.
     /// These run alone: `point-in-time`; `operator`, which walks through the runbooks; `dr`, which

@@ -39,7 +39,7 @@ trait Checker {
     fn check(&self, recording: &Recording) -> Result<Option<String>, Finding>;
 }
 
-const CHECKERS: [(&str, &dyn Checker); 19] = [
+const CHECKERS: [(&str, &dyn Checker); 20] = [
     ("dr", &dr::Dr),
     ("linearizable", &linearizable::Linearizable),
     ("set", &set::Set),
@@ -49,7 +49,8 @@ const CHECKERS: [(&str, &dyn Checker); 19] = [
     ("limited-writes", &limited_writes::LimitedWrites),
     ("identity", &identity::Identity),
     ("transit", &transit::Transit),
-    ("crl", &pki::Crl),
+    ("crl", &pki::Revocations("crl")),
+    ("krl", &pki::Revocations("krl")),
     ("lease-quota", &pki::LeaseQuota),
     ("watch", &watch::Watch),
     ("removals", &removals::Removals),

@@ -1,4 +1,5 @@
-//! An acknowledged revocation is in every later CRL, and a lease-count quota is never exceeded.
+//! An acknowledged revocation is in every later CRL or KRL, and a lease-count quota is never
+//! exceeded.
 
 use jepsen::store::{Finding, Op, Recording};
 
@@ -7,25 +8,26 @@ use super::{Checker, each_key, elements, violation};
 /// The quota of the `lease-quota` workload.
 pub const LEASES_MAX: usize = 4;
 
-pub struct Crl;
+/// Checks the workload with this name, `crl` or `krl`.
+pub struct Revocations(pub &'static str);
 
-impl Checker for Crl {
+impl Checker for Revocations {
     fn check(&self, recording: &Recording) -> Result<Option<String>, Finding> {
         each_key(
             recording,
-            |op| op.workload == "crl" && op.is_ok(),
-            check_crls,
+            |op| op.workload == self.0 && op.is_ok(),
+            check_lists,
         )
     }
 }
 
-fn check_crls(ops: &[&Op]) -> Result<(), Finding> {
+fn check_lists(ops: &[&Op]) -> Result<(), Finding> {
     let with = |f: &'static str| ops.iter().copied().filter(move |op| op.f == f);
-    for read in with("read-crl") {
+    for read in with("read-crl").chain(with("read-krl")) {
         let is_missed = |op: &&Op| op.end < read.start && elements(read).contains(&op.value);
         if let Some(revocation) = with("revoke-certificate").find(is_missed) {
             return violation(
-                "a CRL lacks an acknowledged revocation",
+                "a revocation list lacks an acknowledged revocation",
                 &[revocation, read],
             );
         }

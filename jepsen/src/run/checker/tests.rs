@@ -306,12 +306,13 @@ fn transit_keeps_every_version_and_ciphertext() {
 }
 
 #[test]
-fn crl_may_lack_only_an_unacknowledged_revocation() {
+fn revocation_list_may_lack_only_an_unacknowledged_revocation() {
     for text in [
         "1 <4|2> ok revoke-certificate 7; 3 5 ok read-crl [7]",
         "1 2 <info|ok> revoke-certificate 7; 3 5 ok read-crl [7]",
     ] {
         rule("crl", "lacks an acknowledged", text);
+        rule("krl", "lacks an acknowledged", &text.replace("crl", "krl"));
     }
 }
 

@@ -12,8 +12,10 @@ mod pki;
 mod point_in_time;
 mod register;
 mod removals;
+mod revocations;
 mod set;
 mod snapshot;
+mod ssh;
 mod token_trees;
 mod tokens;
 mod transit;
@@ -32,6 +34,7 @@ use super::request::Invocation;
 use super::testbed::{Equipment, Server, Testbed, eventually};
 use super::{Options, Tasks};
 use episodes::Episodes;
+use revocations::Revocations;
 
 /// Keeps clients from spinning on a node that refuses connections.
 const BACKOFF: Duration = Duration::from_millis(100);
@@ -100,7 +103,8 @@ fn catalogue(options: &Options) -> Vec<Named> {
         ),
         ("identity", Episodes::<identity::Team>::shared()),
         ("transit", Arc::new(transit::Transit::default())),
-        ("crl", Arc::new(pki::Crl::default())),
+        ("crl", Revocations::<pki::Crl>::shared()),
+        ("krl", Revocations::<ssh::Krl>::shared()),
         ("lease-quota", Arc::new(pki::LeaseQuota)),
         ("watch", Arc::new(watch::Watch::new(options, restores))),
         ("snapshot", Arc::new(snapshot::Snapshot::new(restores))),
@@ -137,7 +141,7 @@ fn obstacle(name: &str, options: &Options, server: &Server) -> Option<&'static s
         }
         "watch" if options.is_ha_only() => Some("HA-only mode serves no events"),
         "watch" if options.old_server.is_some() || is_old => Some("an old server has no events"),
-        "membership" | "removals" | "lease-quota" | "watch" if !server.is_holdfast() => {
+        "membership" | "removals" | "krl" | "lease-quota" | "watch" if !server.is_holdfast() => {
             Some("it needs a Holdfast server")
         }
         // Removing one of an even number of voters never costs a quorum that exists.
@@ -149,7 +153,7 @@ fn obstacle(name: &str, options: &Options, server: &Server) -> Option<&'static s
         {
             Some("the old server may lack what it checks")
         }
-        "cas-kv2" | "secret-ids" | "transit" | "crl" if options.old_server.is_some() => {
+        "cas-kv2" | "secret-ids" | "transit" | "crl" | "krl" if options.old_server.is_some() => {
             Some("the old server lacks the backend")
         }
         _ => None,

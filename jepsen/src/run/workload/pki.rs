@@ -1,16 +1,14 @@
 //! Two workloads on PKI mounts: revocations beside reads of the CRL, and leases under a quota.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 
 use anyhow::Context as _;
 use async_trait::async_trait;
 use serde_json::{Value, json};
-use tokio::time::sleep;
 
+use super::revocations::Authority;
 use super::{BACKOFF, Client, Workload};
 use crate::run::checker::pki::LEASES_MAX;
-use crate::run::recorder::lock;
 use crate::run::request::Request;
 use crate::run::testbed::Testbed;
 
@@ -38,70 +36,24 @@ fn issue(path: &str) -> Request {
     Request::put(format!("{path}/issue/r"), json!({"common_name": "a"}))
 }
 
-/// The history names a certificate by its position in `serials`.
-#[derive(Default)]
-pub struct Crl {
-    serials: Mutex<Vec<String>>,
-}
-
-impl Crl {
-    /// The result is the certificates that the CRL does not list.
-    async fn read(&self, client: &Client, node: usize) -> anyhow::Result<Option<()>> {
-        let mut op = client.begin(node, "read-crl", "crl");
-        let Some(reply) = op
-            .send(Request::get("crl/crl"))
-            .await
-            .filter(|it| it.is_success())
-        else {
-            return Ok(None);
-        };
-        let (_, crl) = x509_parser::parse_x509_crl(&reply.body).context("parse the CRL")?;
-        let listed = crl
-            .iter_revoked_certificates()
-            .map(|it| it.raw_serial_as_string());
-        let (listed, serials) = (BTreeSet::from_iter(listed), lock(&self.serials));
-        let absent = (0..serials.len()).filter(|&number| !listed.contains(&serials[number]));
-        op.succeed(Value::from_iter(absent));
-        Ok(Some(()))
-    }
-}
+pub struct Crl;
 
 #[async_trait]
-impl Workload for Crl {
-    async fn set_up(&self, bed: &Testbed) -> anyhow::Result<()> {
-        mount(bed, "crl", false).await
+impl Authority for Crl {
+    const NAME: &'static str = "crl";
+
+    async fn mount(bed: &Testbed) -> anyhow::Result<()> {
+        mount(bed, Self::NAME, false).await
     }
 
-    async fn step(&self, client: &mut Client) -> anyhow::Result<()> {
-        // Each revocation makes the next read build the whole CRL.
-        sleep(client.rng.u32(5..25) * BACKOFF).await;
-        let mut node = client.home;
-        if !client.is_reader()
-            && let Some(reply) = client
-                .begin(node, "certify", "crl")
-                .write(issue("crl"))
-                .await
-        {
-            let serial = reply.json()["data"]["serial_number"].take();
-            let number = {
-                let mut serials = lock(&self.serials);
-                serials.push(serial.as_str().context("no serial_number")?.to_owned());
-                serials.len() - 1
-            };
-            let revoke = Request::put("crl/revoke", json!({"serial_number": serial}));
-            let op = client.begin(node, "revoke-certificate", "crl");
-            op.with(number).write(revoke).await;
-            node = client.any_node();
-        }
-        self.read(client, node).await.map(drop)
+    fn certify() -> Request {
+        issue(Self::NAME)
     }
 
-    fn objects(&self) -> u64 {
-        1
-    }
-
-    async fn final_read(&self, client: &Client, _object: u64) -> Option<()> {
-        self.read(client, client.home).await.ok()?
+    fn listed(list: &[u8]) -> anyhow::Result<BTreeSet<String>> {
+        let (_, crl) = x509_parser::parse_x509_crl(list).context("parse the CRL")?;
+        let revoked = crl.iter_revoked_certificates();
+        Ok(revoked.map(|it| it.raw_serial_as_string()).collect())
     }
 }
 
