@@ -319,7 +319,7 @@ dr-runbook: server $(VENV)/installed $(TOOLS)/vault/bin/vault
 .PHONY: vault
 vault: server $(VENV)/installed $(TOOLS)/vault/bin/vault
 	IMPORT_SOURCE=vault PATH=$(CURDIR)/$(TOOLS)/vault/bin:$$PATH \
-	    $(PYTEST) $(patsubst %,tests/clients/test_%.py,import real_vault moved_engines moved_ssh)
+	    $(PYTEST) $(patsubst %,tests/clients/test_%.py,import real_vault moved_engines moved_ssh moved_acme)
 
 $(TOOLS)/vault/bin/vault:
 	micromamba create -y -p $(CURDIR)/$(TOOLS)/vault --override-channels -c conda-forge vault=2.0.1 jq
