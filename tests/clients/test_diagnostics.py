@@ -48,6 +48,7 @@ def test_each_member_shows_its_own_version_and_address(cluster):
     for node in cluster.nodes:
         shown = nodes[node.name]
         assert (shown["api_address"], shown["version"]) == (node.address, "2.7.2")
+        assert shown["upgrade_version"].startswith(f"{version()}+level.")
         assert shown["holdfast_version"] == servers[node.name]["holdfast_version"] == version()
         assert f'holdfast_member_info{{node_id="{node.name}",version="{version()}"' in metrics.text
         (row,) = (line.split() for line in members.splitlines() if line.startswith(node.name))

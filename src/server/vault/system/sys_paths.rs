@@ -77,7 +77,7 @@ fn ha_status(storage: &Storage) -> Response {
             .map(rfc3339);
         let label = labels.get(&server.node_id).cloned().unwrap_or_default();
         let version = &storage.options().version;
-        let upgrade_version = Some(&label.upgrade_version).filter(|it| !it.is_empty());
+        let upgrade_version = Some(label.version_text()).filter(|it| !it.is_empty());
         let mut node = json!({
             "hostname": server.node_id,
             "api_address": api_address,
