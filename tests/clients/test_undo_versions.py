@@ -2,6 +2,7 @@
 
 import json
 import subprocess
+import time
 
 import pytest
 from conftest import running
@@ -68,15 +69,18 @@ def test_each_secret_is_recovered_exactly_or_says_why_not(cluster, cli):
     assert results(recover(cli, at, "v2/app/buried")) == {"buried": "recovered"}
 
 
-def test_expired_version_stays_expired(cluster, cli):
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_expired_version_stays_expired(cluster, cli, is_deleted):
     post(cluster, "v2/metadata/app2/brief", delete_version_after="2s")
     put(cluster, "app2/brief", a=1)
-    at = f"-at={now()}"
+    at, expiry = f"-at={now()}", time.time() + 2
+    if is_deleted:
+        cluster.nodes[0].request("DELETE", "v2/data/app2/brief", cluster.root_token)
 
     def get():
         return cluster.nodes[0].request("GET", "v2/data/app2/brief", cluster.root_token)
 
-    await_that("the version to expire", lambda: get().status_code == 404)
+    await_that("the version to expire", lambda: expiry < time.time())
     assert "expired" in cli.run("kv", "recover", at, "v2/app2/brief", code=2)
     assert get().status_code == 404
 
@@ -93,6 +97,19 @@ def test_token_needs_only_the_secrets_own_paths(cluster):
     assert recover(cli, "-at=0s", "v2/own")["v2/own"]["result"] == "unchanged"
     assert recover(cli, at, "v2/own")["v2/own"]["version"] == 3
     assert read(cluster, "v2/data/own")["data"] == {"a": 1}
+    at = f"-at={now()}"
+    cluster.nodes[0].request("DELETE", "v2/data/own", cluster.root_token)
+    assert "kv undelete -versions=3" in recover(cli, at, "v2/own", code=2)["v2/own"]["reason"]
+
+
+def test_folder_needs_no_grant_on_its_own_name(cluster):
+    rules = """path "v2/data/*" { capabilities = ["read", "update"] }
+               path "v2/metadata/team/*" { capabilities = ["read", "list"] }"""
+    post(cluster, "sys/policies/acl/team", policy=rules)
+    token = post(cluster, "auth/token/create", policies=["team"])["auth"]["client_token"]
+    put(cluster, "team/a", a=1)
+    rows = recover(Holdfast(cluster.nodes[0], token), "-at=0s", "-recursive", "v2/team")
+    assert results(rows) == {"a": "unchanged"}
 
 
 def test_delete_is_undone_on_a_dev_server(exported, tmp_path):  # noqa: F811

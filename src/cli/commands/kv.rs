@@ -103,7 +103,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         usage: "kv search KEY WORD...",
-        about: "List the secrets below a folder whose paths contain every word, in any case",
+        about: "List the secrets whose paths below KEY contain every word, in any case",
         flags: &[MOUNT],
         run: search,
     },
@@ -361,14 +361,16 @@ fn patch(call: &Call) -> Outcome {
 }
 
 fn search(call: &Call) -> Outcome {
+    // `str::to_lowercase` would treat a sigma at the end of a word differently.
+    let fold = |text: &str| String::from_iter(text.chars().flat_map(char::to_lowercase));
     call.refuse_curl()?;
     let (key, words) = (
         Key::locate_in_kv(call)?,
-        call.arguments[1..].join(" ").to_lowercase(),
+        fold(&call.arguments[1..].join(" ")),
     );
     let mut names = all_keys(&call.client, &key.path("metadata"), json!({"scan": true}))?;
     names.retain(|name| {
-        let name = name.to_lowercase();
+        let name = fold(name);
         words.split_whitespace().all(|word| name.contains(word))
     });
     ensure!(!names.is_empty(), "No secret below {} matches", key.full);

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
-use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::SystemTime;
 
@@ -19,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::call::{exchange, find, has_status, send};
 use super::kv::{Key, MOUNT, all_keys};
-use super::kv_history::{Then, version_at};
+use super::kv_history::{Earlier, NEEDS_ARCHIVE, RACED, Times, read_at};
 use super::logical::{SNAPSHOT, recover_method};
 use super::{Call, Command, Outcome};
 use crate::cli::client::{Client, Refused, one_line};
@@ -89,7 +88,8 @@ fn run(call: &Call) -> Outcome {
                      version 2 mount"
                 );
             };
-            let at = on_server_clock(call, time, parsed)?;
+            let times = on_server_clock(call, time, parsed)?;
+            let at = times.at;
             if call.output.is_table() {
                 eprintln!(
                     "using the secrets' own versions at {at}, because no archive is available"
@@ -98,7 +98,7 @@ fn run(call: &Call) -> Outcome {
             return Recovery::run(
                 call,
                 &key,
-                (Source::Versions(at), &json!(at.to_string())),
+                (Source::Versions(times), &json!(at.to_string())),
                 &stop,
             );
         }
@@ -117,7 +117,6 @@ fn run(call: &Call) -> Outcome {
 }
 
 const INTERRUPTED: &str = "interrupted";
-const NEEDS_ARCHIVE: &str = "-snapshot with an earlier backup, or -at with continuous archiving";
 
 /// Whether the cluster archives no changes, or the token may not use the archive.
 fn lacks_archive(error: &anyhow::Error) -> bool {
@@ -129,11 +128,7 @@ fn lacks_archive(error: &anyhow::Error) -> bool {
 
 /// The time that `-at` means for the server, whose clock stamps the versions. `microseconds` is
 /// what it meant for this host at `parsed`.
-fn on_server_clock(
-    call: &Call,
-    microseconds: u64,
-    parsed: SystemTime,
-) -> anyhow::Result<Timestamp> {
+fn on_server_clock(call: &Call, microseconds: u64, parsed: SystemTime) -> anyhow::Result<Times> {
     let query = json!({"standbyok": true});
     let health = exchange(&call.client.preflight(), Method::GET, "sys/health", &query)?;
     let seconds = |time: SystemTime| {
@@ -149,7 +144,11 @@ fn on_server_clock(
         nanoseconds: (microseconds % 1_000_000) as u32 * 1000,
     };
     ensure!(at.seconds <= server, "{at} is in the future");
-    Ok(at)
+    let now = Timestamp {
+        seconds: server,
+        nanoseconds: 0,
+    };
+    Ok(Times { at, now })
 }
 
 /// The first signal lets the current request finish; the second exits at once.
@@ -207,7 +206,7 @@ enum Source<'a> {
     /// The id of a loaded snapshot.
     Snapshot(&'a str),
     /// The versions that were current at this time.
-    Versions(Timestamp),
+    Versions(Times),
 }
 
 struct Recovery<'a> {
@@ -233,7 +232,6 @@ struct Row {
 
 const SKIPPED: &str = "skipped";
 const FAILED: &str = "failed";
-const RACED: &str = "another client wrote meanwhile";
 
 /// A secret's current version.
 struct Version {
@@ -279,7 +277,8 @@ impl<'a> Recovery<'a> {
         if matches!(source, Source::Versions(_)) && may_lack_some {
             eprintln!(
                 "A secret that `kv metadata delete` removed has no versions left. It needs \
-                 {NEEDS_ARCHIVE}."
+                 {NEEDS_ARCHIVE}. For a time before `kv enable-versioning`, use `kv rollback \
+                 -version=1`."
             );
         }
         ensure!(
@@ -325,7 +324,11 @@ impl<'a> Recovery<'a> {
                 Err(error) if says(&error, "check-and-set") => RACED.to_owned(),
                 Err(error) if has_status(&error, StatusCode::FORBIDDEN) => {
                     // A policy for `folder/*` does not cover a secret with the folder's name.
-                    if is_recursive && path == *root && self.read(root, &self.then()).is_err() {
+                    let is_absent = |it: Version| it.number == 0 && it.data.is_none();
+                    if is_recursive
+                        && path == *root
+                        && self.read(root, &self.then()).ok().is_none_or(is_absent)
+                    {
                         continue;
                     }
                     format!("permission denied: {error}")
@@ -338,12 +341,7 @@ impl<'a> Recovery<'a> {
                 }
                 Err(error) => return Err(error),
             };
-            self.rows.push(Row {
-                path,
-                result: FAILED,
-                reason: Some(reason),
-                ..Row::default()
-            });
+            self.rows.push(Row::of(&path, FAILED, reason));
         }
         Ok(())
     }
@@ -385,13 +383,11 @@ impl<'a> Recovery<'a> {
     fn recover(&mut self, secret: &str) -> Outcome {
         let then = match self.source {
             Source::Snapshot(_) => self.read(secret, &self.then())?,
-            Source::Versions(at) => match self.read_version_at(secret, at)? {
-                ControlFlow::Continue(version) => version,
-                ControlFlow::Break(row) => {
-                    self.rows.push(Row {
-                        path: secret.to_owned(),
-                        ..row
-                    });
+            Source::Versions(times) => match read_at(&self.client, self.key, secret, times)? {
+                Earlier::Version(number, data) => Version { data, number },
+                Earlier::Undeletable(number) => return self.undelete(secret, number),
+                Earlier::Failed(reason) => {
+                    self.rows.push(Row::of(secret, FAILED, reason));
                     return Ok(());
                 }
             },
@@ -428,67 +424,26 @@ impl<'a> Recovery<'a> {
         Ok(())
     }
 
-    /// The version that was current at `at`, or the secret's result if its data cannot be read.
-    fn read_version_at(
-        &self,
-        secret: &str,
-        at: Timestamp,
-    ) -> anyhow::Result<ControlFlow<Row, Version>> {
-        let path = self.key.path_of(secret, "metadata");
-        let metadata = &find(&self.client, &path, &Value::Null)?.unwrap_or_default()["data"];
-        let row = |result, reason| Row {
-            result,
-            reason: Some(reason),
-            ..Row::default()
-        };
-        let (number, expires) = match version_at(metadata, at) {
-            Then::Live { number, expires } => (number, expires),
-            Then::Absent => {
-                return Ok(ControlFlow::Continue(Version {
-                    data: None,
-                    number: 0,
-                }));
-            }
-            Then::Deleted(number) => {
-                return Ok(ControlFlow::Continue(Version { data: None, number }));
-            }
-            Then::Lost(reason) => {
-                let reason = format!("{reason}; it needs {NEEDS_ARCHIVE}");
-                return Ok(ControlFlow::Break(row(FAILED, reason)));
-            }
-        };
-        let version = self.read(secret, &json!({"version": number}))?;
-        if version.data.is_some() || expires {
-            return Ok(ControlFlow::Continue(Version { number, ..version }));
+    fn undelete(&mut self, secret: &str, number: u64) -> Outcome {
+        let reason = format!("undeletes version {number}");
+        if self.call.is_set("dry-run") {
+            self.rows.push(Row::of(secret, "would recover", reason));
+            return Ok(());
         }
-        // A deleted version cannot be read, so it can only be undeleted.
-        let undeletes = format!("undeletes version {number}");
-        Ok(ControlFlow::Break(
-            if metadata["current_version"] != number {
-                row(
-                    FAILED,
-                    format!(
-                        "version {number} was current then, but is deleted; run `holdfast kv undelete \
-                 -versions={number}` on the secret, and try again"
-                    ),
-                )
-            } else if self.call.is_set("dry-run") {
-                row("would recover", undeletes)
-            } else {
-                let path = self.key.path_of(secret, "undelete");
-                send(
-                    &self.client,
-                    Method::PUT,
-                    &path,
-                    &json!({"versions": [number]}),
-                )?;
-                let is_back = self.read(secret, &Value::Null)?;
-                match is_back.number == number && is_back.data.is_some() {
-                    true => row("recovered", undeletes),
-                    false => row(FAILED, RACED.to_owned()),
-                }
-            },
-        ))
+        let path = self.key.path_of(secret, "undelete");
+        send(
+            &self.client,
+            Method::PUT,
+            &path,
+            &json!({"versions": [number]}),
+        )?;
+        let now = self.read(secret, &Value::Null)?;
+        self.rows
+            .push(match now.number == number && now.data.is_some() {
+                true => Row::of(secret, "recovered", reason),
+                false => Row::of(secret, FAILED, format!("{reason}, but {RACED}")),
+            });
+        Ok(())
     }
 
     /// Returns the new version. The server copies the data from a snapshot itself.
@@ -515,6 +470,15 @@ impl<'a> Recovery<'a> {
 }
 
 impl Row {
+    fn of(path: &str, result: &'static str, reason: String) -> Self {
+        Self {
+            path: path.to_owned(),
+            result,
+            reason: Some(reason),
+            ..Self::default()
+        }
+    }
+
     fn compare(&mut self, then: &Map<String, Value>, now: &Map<String, Value>) {
         for (name, value) in then {
             match now.get(name) {
