@@ -118,8 +118,17 @@ def test_sources_and_templates_of_a_login(cluster):
     assert "does not exist" in policies["absent"]["note"]
     assert "{{identity.entity.metadata.team}}" in policies["team"]["note"]
     policy(cluster, "auditor", {"sys/policy/freeze": "read", "sys/capabilities-accessor": "update"})
-    limited = explain(cluster, "v1/ada/x", token(cluster, "auditor"), accessor=login["accessor"])
+    auditor = token(cluster, "auditor")
+    assert ask(cluster, auditor, "a", accessor=login["accessor"]).status_code == 403
+    policy(cluster, "lookup", {"auth/token/lookup-accessor": "update"})
+    auditor = token(cluster, "auditor", "lookup")
+    limited = explain(cluster, "v1/ada/x", auditor, accessor=login["accessor"])
     assert [it["sources"] for it in limited["policies"]] == [["group that you may not read"]]
+
+    policy(cluster, "freeze", {"v1/{{identity.entity.metadata.team}}/x": "deny"})
+    post(cluster, f"identity/entity/id/{login['entity_id']}", metadata={"team": "a*"})
+    found = explain(cluster, "v1/ada/x", accessor=login["accessor"])
+    assert found["capabilities"] == ["deny"] and "removes capabilities" in found["summary"]
 
 
 def test_no_policy_reaches_a_token_that_may_not_read_it(cluster):
@@ -150,9 +159,10 @@ def test_no_policy_reaches_a_token_that_may_not_read_it(cluster):
 
 
 def test_mounts_are_not_disclosed(cluster):
-    caller = token(cluster, "default")
-    hints = [explain(cluster, path, caller)["hints"] for path in ["secret/a", "unmounted/a"]]
-    assert hints[0] == hints[1]
+    policy(cluster, "similar", {"secret-not/*": "read"})
+    caller = token(cluster, "similar")
+    hints = [explain(cluster, it, caller)["hints"] for it in ["secret/a", "secret", "unmounted/a"]]
+    assert hints[0] == hints[1] == hints[2]
 
 
 @pytest.mark.parametrize(
@@ -163,6 +173,9 @@ def test_mounts_are_not_disclosed(cluster):
         ("sys/audit", {"sys/audit": "read"}, "sudo"),
         ("sys/health", {"a": "read"}, "needs no token"),
         ("v1/a", {"v1/a": {"capabilities": ["read"], "min_wrapping_ttl": "1s"}}, "wrapping"),
+        ("v1/a", {"v1/a": {"capabilities": ["create"], "required_parameters": ["a"]}}, "to create"),
+        ("sys/internal/ui/mounts", {"a": "read"}, "needs no grant"),
+        ("v1/a", {"v1/a/*": "scan"}, "checked at v1/a/"),
         ("v1/a", {"v1/a/*": "list"}, "checked at v1/a/"),
         ("unmounted/a", {"unmounted/*": "read"}, "Nothing is mounted"),
         ("sys/policy/A", {"sys/policy/A": "read", "sys/policy/a": "deny"}, "another spelling"),
@@ -177,6 +190,7 @@ def test_hint_names_what_the_rules_do_not(cluster, path, rules, hint):
 def test_bad_input_is_refused(cluster):
     for path, fields in [
         ("", {}),
+        ("v1/./a", {}),
         ("a" * 5000, {}),
         ("a", {"accessor": ""}),
         ("a", {"accessor": "x", "policies": ["a"]}),
@@ -194,5 +208,6 @@ def test_denial_in_the_cli_leads_to_the_explanation(cluster):
     assert command == ["holdfast", "policy", "explain", "secret/data/app/db"]
     output = cli.run(*command[1:])
     assert "Capabilities on secret/data/app/db: deny" in output and "Insert data/" in output
+    assert "explain secret/metadata/app/`" in cli.run("kv", "list", "secret/app", code=2)
     assert "each -policy" in cli.run("policy", "explain", "-policy=default", "a", code=2)
     assert "not both" in cli.run("policy", "explain", "-policy=a", "-accessor=b", "a", code=1)

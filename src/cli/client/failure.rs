@@ -126,8 +126,8 @@ impl Refused {
 fn explain_remedy(path: &str) -> String {
     let is_plain = |it: char| it.is_ascii_alphanumeric() || "/-_.@".contains(it);
     match path {
-        "sys/policies/explain" => "the token needs update on sys/capabilities-self, or on \
-                                   sys/capabilities-accessor for -accessor, or read on each -policy"
+        "sys/policies/explain" => "the token must be allowed to look up the token to explain and \
+                                   to query its capabilities, or to read each -policy"
             .to_owned(),
         _ if path.chars().all(is_plain) => format!("see why with `holdfast policy explain {path}`"),
         _ => "see why with `holdfast policy explain PATH`".to_owned(),

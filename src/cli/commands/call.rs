@@ -187,8 +187,10 @@ pub(super) fn find(client: &Client, path: &str, query: &Value) -> anyhow::Result
         let has_content = reply.json["data"].is_object() || reply.json["warnings"].is_array();
         return Ok(has_content.then_some(reply.json));
     }
+    // The server checks a list with a final slash, so the remedy for a denial must have it.
+    let is_list = (query["list"] == true || query["scan"] == true) && !path.ends_with('/');
     let json = client
-        .accept(path, reply)
+        .accept(&[path, if is_list { "/" } else { "" }].concat(), reply)
         .with_context(|| Attempt::new(client, &Method::GET, path, query))?;
     Ok(Some(json).filter(|json| !json.is_null()))
 }

@@ -13,7 +13,7 @@ use super::routing::Target;
 use super::{Call, Route};
 use crate::logical::{Access, Schema, bad, data};
 use crate::vault::identity::Identity;
-use crate::vault::policies::store::{CachedAcl, cached_acl, part_of_acl};
+use crate::vault::policies::store::{CachedAcl, policy_exists, uncached_acl};
 use crate::vault::policies::{Acl, Candidate, Operation, Outcome};
 use crate::vault::tokens::TokenEntry;
 use crate::vault::{Method, Request, Response, Result, VaultError, object};
@@ -58,7 +58,9 @@ struct Subject {
 /// A policy of the subject that the caller may read.
 struct Shown {
     name: String,
-    part: Option<CachedAcl>,
+    exists: bool,
+    /// The ACL of this policy alone.
+    part: CachedAcl,
     candidates: Vec<Candidate>,
 }
 
@@ -72,6 +74,12 @@ async fn explain(call: Call) -> Result<Response> {
     if path.is_empty() || PATH_BYTES_MAX < path.len() {
         return bad(format!("path must have 1 to {PATH_BYTES_MAX} bytes"));
     }
+    if path
+        .split('/')
+        .any(|segment| [".", ".."].contains(&segment))
+    {
+        return bad("relative paths not supported");
+    }
     let (names, granting) = &subject.names;
     let (mut shown, mut hidden, mut seen) = (Vec::new(), 0, BTreeSet::new());
     for (position, name) in names.iter().enumerate().filter(|it| seen.insert(it.1)) {
@@ -79,15 +87,13 @@ async fn explain(call: Call) -> Result<Response> {
             hidden += 1;
             continue;
         }
-        let policy = (name.as_str(), position < *granting);
-        let part = part_of_acl(&call.session, policy, subject.identity.as_ref()).await?;
-        let candidates = part
-            .as_ref()
-            .map(|it| subject.acl.candidates(&it.acl, path));
+        let policy = (vec![name.clone()], usize::from(position < *granting));
+        let part = uncached_acl(&call.session, policy, subject.identity.as_ref()).await?;
         shown.push(Shown {
             name: name.clone(),
+            exists: policy_exists(&call.session, name).await?,
+            candidates: subject.acl.candidates(&part.acl, path),
             part,
-            candidates: candidates.unwrap_or_default(),
         });
         tokio::task::coop::consume_budget().await;
     }
@@ -96,9 +102,10 @@ async fn explain(call: Call) -> Result<Response> {
     let mut policies = Vec::new();
     for policy in &shown {
         let sources = sources(&call, &subject, &policy.name).await?;
-        policies.push(json!({"name": policy.name, "sources": sources, "note": policy.note(path)}));
+        let note = policy.note(&subject.acl, path);
+        policies.push(json!({"name": policy.name, "sources": sources, "note": note}));
     }
-    let (summary, rules) = verdict(&subject.acl, &shown, hidden);
+    let (summary, rules) = verdict(&subject.acl, &shown, hidden, path);
     Ok(data(object(json!({
         "path": path,
         "capabilities": subject.acl.capabilities(path),
@@ -109,7 +116,7 @@ async fn explain(call: Call) -> Result<Response> {
     }))))
 }
 
-/// Fails unless the caller may ask for the subject's capabilities.
+/// Fails unless the caller may look the subject up, and ask for its capabilities.
 async fn subject(call: &Call, path: &str) -> Result<Subject> {
     let caller = call.owner.permit.token.as_ref();
     let caller = &caller.ok_or(VaultError::PermissionDenied)?.entry;
@@ -122,7 +129,9 @@ async fn subject(call: &Call, path: &str) -> Result<Subject> {
         (false, true) => return of_policies(call).await,
         (true, false) => {
             let body = json!({"accessor": accessor, "paths": [path]});
-            require(call, "sys/capabilities-accessor", body).await?;
+            require(call, Method::Update, "sys/capabilities-accessor", body).await?;
+            let body = json!({"accessor": accessor});
+            require(call, Method::Update, "auth/token/lookup-accessor", body).await?;
             let tokens = &call.owner.pipeline.owners.tokens;
             match tokens.entry_of_accessor(session, &accessor).await? {
                 Some(entry) => entry,
@@ -130,7 +139,14 @@ async fn subject(call: &Call, path: &str) -> Result<Subject> {
             }
         }
         (false, false) => {
-            require(call, "sys/capabilities-self", json!({"paths": [path]})).await?;
+            require(
+                call,
+                Method::Update,
+                "sys/capabilities-self",
+                json!({"paths": [path]}),
+            )
+            .await?;
+            require(call, Method::Read, "auth/token/lookup-self", json!({})).await?;
             Arc::clone(caller)
         }
     };
@@ -161,7 +177,7 @@ async fn of_policies(call: &Call) -> Result<Subject> {
     let names = (names.clone(), names.len());
     let acl = match names.0.iter().any(|name| name == "root") {
         true => Arc::new(Acl::root()),
-        false => cached_acl(&call.session, names.clone(), None).await?.acl,
+        false => uncached_acl(&call.session, names.clone(), None).await?.acl,
     };
     Ok(Subject {
         acl,
@@ -173,7 +189,11 @@ async fn of_policies(call: &Call) -> Result<Subject> {
 
 /// Checks a request as the pipeline would, without running it.
 fn check(acl: &Acl, target: &Target, method: Method, path: &str, body: Value) -> Result<()> {
-    let request = Request {
+    check_as(acl, target, &request(method, path, body), Operation::Update)
+}
+
+fn request(method: Method, path: &str, body: Value) -> Request {
+    Request {
         method,
         path: path.to_owned(),
         query: BTreeMap::new(),
@@ -183,16 +203,19 @@ fn check(acl: &Acl, target: &Target, method: Method, path: &str, body: Value) ->
         is_private: false,
         may_generate_root: false,
         wrap_ttl: None,
-    };
-    match acl.is_root() {
-        true => Ok(()),
-        false => check_request(acl, target, &request, Operation::Update).map(drop),
     }
 }
 
-async fn require(call: &Call, path: &str, body: Value) -> Result<()> {
+fn check_as(acl: &Acl, target: &Target, request: &Request, write: Operation) -> Result<()> {
+    match acl.is_root() {
+        true => Ok(()),
+        false => check_request(acl, target, request, write).map(drop),
+    }
+}
+
+async fn require(call: &Call, method: Method, path: &str, body: Value) -> Result<()> {
     let target = Target::find(&call.session, path).await?;
-    check(&call.owner.permit.acl, &target, Method::Update, path, body)
+    check(&call.owner.permit.acl, &target, method, path, body)
 }
 
 async fn may_read(call: &Call, path: &str) -> Result<bool> {
@@ -228,12 +251,10 @@ async fn sources(call: &Call, subject: &Subject, policy: &str) -> Result<Vec<Str
 }
 
 impl Shown {
-    fn note(&self, path: &str) -> String {
-        let Some(part) = &self.part else {
-            let note = (self.name != "root").then_some("it does not exist, or has expired");
-            return note.unwrap_or_default().to_owned();
-        };
-        match Vec::from_iter(part.unfilled_templates(path)).join(", ") {
+    fn note(&self, acl: &Acl, path: &str) -> String {
+        match Vec::from_iter(self.part.unfilled_templates(path)).join(", ") {
+            _ if !self.exists => "it does not exist, or has expired".to_owned(),
+            _ if acl.is_root() => String::new(),
             unfilled if !unfilled.is_empty() => {
                 format!("there is no identity value for {unfilled}")
             }
@@ -244,11 +265,11 @@ impl Shown {
 }
 
 /// A sentence about the deciding rule, and the matching rules with the deciding ones first.
-fn verdict(acl: &Acl, shown: &[Shown], hidden: usize) -> (String, Vec<Value>) {
+fn verdict(acl: &Acl, shown: &[Shown], hidden: usize, path: &str) -> (String, Vec<Value>) {
     let rules = (shown.iter()).flat_map(|it| it.candidates.iter().map(|rule| (&*it.name, rule)));
     let (deciding, others): (Vec<_>, Vec<_>) =
         rules.partition(|it| it.1.outcome == Outcome::Decides);
-    let summary = match deciding.as_slice() {
+    let mut summary = match deciding.as_slice() {
         _ if acl.is_root() => "The root policy allows everything.".to_owned(),
         [] if hidden == 0 => "No rule grants anything on this path.".to_owned(),
         [] => "No rule that you may read decides about this path.".to_owned(),
@@ -262,6 +283,12 @@ fn verdict(acl: &Acl, shown: &[Shown], hidden: usize) -> (String, Vec<Value>) {
             Vec::from_iter(deciding.iter().map(|it| it.0)).join(", ")
         ),
     };
+    if acl.is_restricted(path) {
+        summary += match others.iter().any(|it| it.1.outcome == Outcome::Limits) {
+            true => " A rule that cannot be resolved for this identity then removes capabilities.",
+            false => " A rule that you may not read then removes capabilities.",
+        };
+    }
     let rules = deciding.iter().chain(&others).map(|(policy, rule)| {
         let reason = match rule.outcome {
             Outcome::Decides => "it is the most specific rule",
@@ -304,33 +331,41 @@ async fn route_hints(call: &Call, acl: &Acl, shown: &[Shown], path: &str) -> Res
     } else {
         "sys/mounts"
     };
-    let is_known = !target.prefix.is_empty() && call.owner.permit.acl.reaches(&target.prefix);
+    // The path may be the mount's name without its slash.
+    let prefix = format!("{}/", target.prefix.trim_end_matches('/'));
+    let is_known = !target.prefix.is_empty() && call.owner.permit.acl.reaches(&prefix);
     if !is_known && !may_read(call, table).await? {
         return Ok(Vec::new());
     }
     let mut hints = match target.mount.as_ref().map(|mount| &mount.entry) {
         Some(mount) if mount.kind() == "kv" && mount.options()["version"] == "2" => {
-            kv2_hints(acl, shown, path.split_at(target.prefix.len()))
+            kv2_hints(acl, shown, (&prefix, &path[target.prefix.len()..]))
         }
         None if target.prefix.is_empty() => vec!["Nothing is mounted at this path.".to_owned()],
         _ => Vec::new(),
     };
     let granted = acl.capabilities(path);
-    let methods = [
-        ("read", Method::Read),
-        ("update", Method::Update),
-        ("patch", Method::Patch),
-        ("delete", Method::Delete),
-        ("list", Method::List),
+    let operations = [
+        ("create", Method::Update, Operation::Create),
+        ("read", Method::Read, Operation::Read),
+        ("update", Method::Update, Operation::Update),
+        ("patch", Method::Patch, Operation::Patch),
+        ("delete", Method::Delete, Operation::Delete),
+        ("list", Method::List, Operation::List),
     ];
-    let refused = methods.into_iter().filter(|(name, method)| {
-        let applies = path.ends_with('/') == (*method == Method::List);
-        applies && granted.contains(name) && check(acl, &target, *method, path, json!({})).is_err()
+    let refused = operations.into_iter().filter(|&(name, method, operation)| {
+        let applies = path.ends_with('/') == (method == Method::List) && granted.contains(&name);
+        let is_routed = target.matched.is_some() || operation != Operation::Create;
+        let plain = request(method, path, json!({}));
+        applies && is_routed && check_as(acl, &target, &plain, operation).is_err()
     });
-    let refused = Vec::from_iter(refused.map(|(name, _)| name)).join(", ");
+    let refused = Vec::from_iter(refused.map(|it| it.0)).join(", ");
     hints.extend(match target.access(Method::Read) {
         Access::Login(_) | Access::Unauthenticated => {
             Some("This path needs no token, so no policy applies.".to_owned())
+        }
+        Access::AnyToken | Access::OptionalToken => {
+            Some("This path needs no grant: any valid token may use it.".to_owned())
         }
         Access::Sudo if !acl.is_root() && !granted.contains(&"sudo") => {
             Some("This path also needs the capability sudo.".to_owned())
@@ -342,9 +377,10 @@ async fn route_hints(call: &Call, acl: &Acl, shown: &[Shown], path: &str) -> Res
         )),
     });
     let folder = acl.capabilities(&format!("{path}/"));
-    if !path.ends_with('/') && granted.contains(&"list") != folder.contains(&"list") {
+    let differs = |name| granted.contains(name) != folder.contains(name);
+    if !path.ends_with('/') && ["list", "scan"].iter().any(differs) {
         hints.push(format!(
-            "A list is checked at {path}/, which has other capabilities."
+            "A list or scan is checked at {path}/, which has other capabilities."
         ));
     }
     Ok(hints)
@@ -366,10 +402,7 @@ fn kv2_hints(acl: &Acl, shown: &[Shown], (mount, rest): (&str, &str)) -> Vec<Str
     }
     let (plain, mut hints) = (format!("{mount}{key}"), Vec::new());
     for policy in shown.iter().filter(|_| segment != "config") {
-        let rules = policy
-            .part
-            .iter()
-            .flat_map(|it| acl.candidates(&it.acl, &plain));
+        let rules = acl.candidates(&policy.part.acl, &plain).into_iter();
         for rule in rules.filter(|it| {
             policy
                 .candidates

@@ -301,17 +301,18 @@ pub(crate) async fn cached_acl(
     Ok(cached)
 }
 
-/// The share of one policy in an ACL; `None` if it does not exist. It bypasses the cache of ACLs,
-/// so that explanations do not evict what requests need.
-pub(crate) async fn part_of_acl(
+/// As [`cached_acl`], for lists of policies that a client chooses. Those must not evict the ACLs
+/// that requests need.
+pub(crate) async fn uncached_acl(
     session: &Session,
-    (name, may_grant): (&str, bool),
+    (policies, granting): (Vec<String>, usize),
     identity: Option<&Identity>,
-) -> Result<Option<CachedAcl>> {
-    let (policy, entry) = find(session, name).await?;
-    let key = (vec![name.to_owned()], usize::from(may_grant), None);
-    let part = policy.map(|_| merge(session, &key, vec![entry], identity));
-    part.transpose()
+) -> Result<CachedAcl> {
+    let mut entries = Vec::with_capacity(policies.len());
+    for name in &policies {
+        entries.push(session.stored(&path_of(name)).await?);
+    }
+    merge(session, &(policies, granting, None), entries, identity)
 }
 
 /// Builds the ACL of `key`, whose policies are stored as `entries`.

@@ -59,6 +59,12 @@ impl Acl {
         (self.limits(path).chain(self.deciding(path, false))).any(is_denial)
     }
 
+    /// Whether an unresolved rule takes away something that the deciding rule grants.
+    pub(crate) fn is_restricted(&self, path: &str) -> bool {
+        let deciding = self.deciding(path, true);
+        deciding.is_some_and(|rule| self.limited(path, rule).names() != rule.effective().names())
+    }
+
     fn entries(&self) -> impl Iterator<Item = (Pattern, &Permissions)> {
         let tables: [(_, fn(String) -> Pattern); 4] = [
             (&self.exact, Pattern::Exact),
