@@ -22,7 +22,7 @@ const ROUTE = "sys/policies/explain";
 const NEEDS = {
   self: "update on sys/capabilities-self",
   policies: "read on each of these policies",
-  accessor: "update on sys/capabilities-accessor",
+  accessor: "update on sys/capabilities-accessor and auth/token/lookup-accessor",
 };
 
 /** The last path asked about. Saving a policy draws the page again, and the next question is the same. */
