@@ -64,6 +64,21 @@ struct OpenBatch {
     /// CRC of what follows the header, as far as `summed`.
     body: u32,
     summed: usize,
+    /// The records whose headers are not written yet, each with its position in the buffer.
+    headless: Vec<(usize, RecordHeader)>,
+}
+
+impl OpenBatch {
+    /// Checksumming a new header waits for all earlier stores, and those of a payload are slow. So
+    /// the headers are written together, after their payloads.
+    fn write_headers(&mut self, buffer: &mut [u8]) {
+        for (start, header) in self.headless.drain(..) {
+            let (bytes, crc) = header.encode(self.chain);
+            self.chain = crc;
+            self.directory = crc32(self.directory, &bytes);
+            buffer[start..start + RECORD_HEADER].copy_from_slice(&bytes);
+        }
+    }
 }
 
 impl WriteBuffer {
@@ -119,6 +134,7 @@ impl WriteBuffer {
             directory: self.seed,
             body: self.seed,
             summed: start + BATCH_HEADER,
+            headless: Vec::new(),
         });
     }
 
@@ -156,12 +172,10 @@ impl WriteBuffer {
             term,
             payload_crc,
         };
-        let (bytes, crc) = header.encode(open.chain);
-        open.chain = crc;
-        open.directory = crc32(open.directory, &bytes);
+        open.headless.push((start, header));
         open.record_count += 1;
-        self.bytes.as_mut_slice()[start..start + RECORD_HEADER].copy_from_slice(&bytes);
         if JOINED_BYTES_MIN <= payload.len() {
+            open.write_headers(self.bytes.as_mut_slice());
             // Summed once, for both.
             let payload_start = self.bytes.len() - payload.len();
             let front = crc32(
@@ -169,7 +183,7 @@ impl WriteBuffer {
                 &self.bytes.as_slice()[open.summed..payload_start],
             );
             let length = payload.len() as u64;
-            open.body = crc32_joined(front, self.seed, header.payload_crc, length);
+            open.body = crc32_joined(front, self.seed, payload_crc, length);
             open.summed = self.bytes.len();
         }
         self.bytes
@@ -179,7 +193,10 @@ impl WriteBuffer {
     /// Finishes the open batch, if any. `hard_state` is what holds after it;
     /// its commit index is cut to the entries present.
     pub fn close(&mut self, extra_flags: u16, hard_state: HardState) {
-        let Some(open) = self.open.take() else { return };
+        let Some(mut open) = self.open.take() else {
+            return;
+        };
+        open.write_headers(self.bytes.as_mut_slice());
         self.bytes
             .resize(self.bytes.len().next_multiple_of(BLOCK as usize));
         let end = self.offset + self.bytes.len() as u64;
