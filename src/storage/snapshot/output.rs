@@ -12,7 +12,7 @@ use crate::sync::queue::{Receiver, Sender, channel};
 
 use super::SnapshotError;
 use super::format::digest;
-use super::pace::{LogWrites, PIECE_BYTES, Pace};
+use super::pace::{LogWrites, Pace};
 use super::temporary::TemporaryFile;
 
 /// Writes buffers one behind the other, here or on threads beside.
@@ -279,10 +279,9 @@ impl Checking {
     fn of(
         disk: &Arc<dyn Disk>,
         file: &TemporaryFile,
-        mut read: BlockBuffer,
+        read: BlockBuffer,
         pace: Pace,
     ) -> Result<Self, SnapshotError> {
-        read.resize(PIECE_BYTES);
         Ok(Self {
             file: disk.open(file.path()).map_err(SnapshotError::Disk)?,
             path: file.path().to_owned(),
@@ -296,6 +295,8 @@ impl Checking {
     fn check(&mut self, window: &[Piece]) -> Result<(), SnapshotError> {
         self.file.drop_cache().map_err(SnapshotError::Disk)?;
         for piece in window {
+            // It grows with the pieces, so that a small snapshot touches little memory.
+            self.read.resize(self.read.len().max(piece.bytes));
             let found = &mut self.read.as_mut_slice()[..piece.bytes];
             let read = self
                 .pace

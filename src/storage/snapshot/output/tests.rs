@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use super::super::pace::PIECE_BYTES;
 use super::*;
 use crate::disk::MemoryDisk;
 
