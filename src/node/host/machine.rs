@@ -3,7 +3,6 @@
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::time::Instant;
 
 use holdfast_formats::error::chain;
 
@@ -97,11 +96,9 @@ impl<M: StateMachine> Host<M> {
     }
 
     fn run(&mut self, command: Command<'_>) -> io::Result<M::Output> {
-        let begun = self.meter.as_ref().map(|_| Instant::now());
+        self.meter.iter_mut().for_each(Meter::begin_command);
         let output = self.call(|machine| machine.apply(command))?;
-        if let Some((meter, begun)) = self.meter.as_mut().zip(begun) {
-            meter.count(begun.elapsed());
-        }
+        self.meter.iter_mut().for_each(Meter::end_command);
         Ok(output)
     }
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -18,6 +18,9 @@ const BACKLOG_MAX: Duration = Duration::from_secs(2);
 const SAMPLE_MIN: (u32, Duration) = (64, Duration::from_millis(250));
 /// Beyond either, the sample counts half, so that the estimate follows a change of the load.
 const SAMPLE_MAX: (u32, Duration) = (1024, Duration::from_secs(2));
+/// Reading the clock costs as much as a trivial command. So commands that take less than this are
+/// timed in groups of so many.
+const GROUPED: (Duration, u32) = (Duration::from_micros(2), 16);
 /// Without an estimate, this many commands may be pending, and the others wait.
 const PROBES_MAX: usize = 16;
 const PROBE_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -63,6 +66,8 @@ pub struct Meter {
     /// The count of recent commands, and their time.
     sample: (u32, Duration),
     batch: Duration,
+    /// When the commands began that are not counted yet, and how many of them have ended.
+    group: Option<(Instant, u32)>,
 }
 
 impl Meter {
@@ -71,11 +76,33 @@ impl Meter {
             pace,
             sample: (0, Duration::ZERO),
             batch: Duration::ZERO,
+            group: None,
         }
     }
 
-    pub fn count(&mut self, elapsed: Duration) {
-        let (count, time) = (self.sample.0 + 1, self.sample.1 + elapsed);
+    pub fn begin_command(&mut self) {
+        self.group.get_or_insert_with(|| (Instant::now(), 0));
+    }
+
+    pub fn end_command(&mut self) {
+        let (count, time) = self.sample;
+        let is_cheap = SAMPLE_MIN.0 <= count && time < GROUPED.0 * count;
+        if let Some((_, ended)) = &mut self.group {
+            *ended += 1;
+            if !is_cheap || GROUPED.1 <= *ended {
+                self.end_group();
+            }
+        }
+    }
+
+    fn end_group(&mut self) {
+        if let Some((begun, commands @ 1..)) = self.group.take() {
+            self.count(commands, begun.elapsed());
+        }
+    }
+
+    fn count(&mut self, commands: u32, elapsed: Duration) {
+        let (count, time) = (self.sample.0 + commands, self.sample.1 + elapsed);
         let is_full = SAMPLE_MAX.0 < count || SAMPLE_MAX.1 < time && 1 < count;
         self.sample = if is_full {
             (count / 2, time / count * (count / 2))
@@ -100,6 +127,7 @@ impl Meter {
 
     /// Publishes the estimate.
     pub fn end_batch(&mut self) {
+        self.end_group();
         let (count, time) = self.sample;
         if SAMPLE_MIN.0 <= count || SAMPLE_MIN.1 <= time {
             let cost = u64::try_from((time / count).as_nanos()).unwrap_or(u64::MAX);
@@ -123,7 +151,7 @@ mod tests {
         let pace = Arc::<Pace>::default();
         let mut meter = Meter::new(Arc::clone(&pace));
         let mut run = |count, microseconds| {
-            (0..count).for_each(|_| meter.count(Duration::from_micros(microseconds)));
+            (0..count).for_each(|_| meter.count(1, Duration::from_micros(microseconds)));
             meter.end_batch();
             (0..=4096).find(|backlog| pace.is_overloaded(*backlog))
         };
@@ -141,7 +169,7 @@ mod tests {
             let pace = Arc::<Pace>::default();
             let mut meter = Meter::new(Arc::clone(&pace));
             for _ in 0..100 {
-                (0..commands).for_each(|_| meter.count(Duration::from_micros(1)));
+                (0..commands).for_each(|_| meter.count(1, Duration::from_micros(1)));
                 meter.count_commit(Duration::from_millis(milliseconds));
             }
             assert_eq!(pace.is_overloaded(1000), is_overloaded);
