@@ -5,6 +5,8 @@
 //! allocated. On-disk headers are not encoded here: `wal` and `snapshot` lay
 //! them out by hand.
 
+mod payload;
+
 use std::borrow::Cow;
 use std::sync::Arc;
 

@@ -433,7 +433,7 @@ impl Log {
         let start = self.cache_position(first)?;
         let count = (last.0 - first.0) as usize + 1;
         let mut bytes = 0;
-        let mut taken = Vec::new();
+        let mut taken = Vec::with_capacity(count.min(1024));
         for entry in self.cache.range(start..start + count) {
             bytes += entry.size();
             if !taken.is_empty() && bytes_max < bytes {

@@ -20,7 +20,7 @@ pub struct Entry {
 }
 
 /// What an entry says.
-#[derive(Clone, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, PartialEq, Eq, Encode)]
 #[cfg_attr(feature = "sim", derive(serde::Serialize))]
 pub enum EntryPayload {
     /// A new leader's first entry: commits everything before it.
