@@ -275,6 +275,22 @@ def test_snapshot_of_another_seal_key_needs_force(single):
     await_secret(cluster)
 
 
+def test_restore_does_not_wait_for_a_member_that_is_down(single):
+    cluster, leader = single(static())
+    node = restart(cluster.node("absent"), static())
+    body = {"leader_api_addr": leader.address, "non_voter": True}
+    node.request("POST", JOIN, json=body).raise_for_status()
+    await_secret(cluster)
+    archive = save(cluster)
+    node.kill()
+    restart(leader)
+    write(cluster, "kv/secret", value="later")
+    answer = restore(cluster, archive)
+    assert answer.ok, answer.text
+    node.start()
+    await_secret(cluster)
+
+
 def test_own_snapshot_of_a_retired_key_is_rewrapped(single):
     cluster, node = single(static())
     archive = save(cluster)

@@ -17,7 +17,7 @@ use crate::vault::members::{labels, lineage};
 use crate::vault::replication::without_dr_state;
 use crate::vault::seal::OpenError;
 use crate::vault::storage::restore_status::{Progress, RestoreOptions, RestoreTurn, Restoring};
-use crate::vault::storage::seal_config::SealConfig;
+use crate::vault::storage::seal_config::{SealConfig, read_seal_config};
 use crate::vault::storage::{PEER_KEYRING, SUCCESSION, Session, Unsealed};
 use crate::vault::{Response, Result, VaultError, blocking, object};
 
@@ -214,6 +214,8 @@ impl Backups {
             false => Some(self.seal.archive_seal(&session).await?),
         };
         let held = Arc::clone(&session.unsealed);
+        // A forced restore also repairs a cluster whose seal configuration is unreadable.
+        let has_auto_seal = (read_seal_config(&session).await).is_ok_and(|it| it.is_auto());
         drop(session);
         let archived = verified_archive(spooled, progress).await?;
         archived.check_whole(options)?;
@@ -225,6 +227,8 @@ impl Backups {
         }
         let config = archived.opening.seal_config();
         match SealConfig::parse(config) {
+            // Every member has the feature already, even one that this leader has never heard from.
+            Some(config) if config.is_auto() && has_auto_seal => {}
             Some(config) if config.is_auto() => {
                 self.storage.require_upgraded_cluster("auto-unseal")?
             }
