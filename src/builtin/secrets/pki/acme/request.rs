@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::account::Account;
 use super::directory::Directory;
@@ -205,7 +205,9 @@ pub(super) async fn post(cx: Context, action: Action) -> Result<Reply, VaultErro
                 .await?
                 .key()?,
         };
-        let verifying = compute(cx.source(), move || match verify(jws, key, action) {
+        // The JWS is parsed again, so that a request holds no copy of its body while it waits.
+        let body = cx.shared_body();
+        let verifying = compute(cx.source(), move || match verify(body.get(), key, action) {
             Ok(verified) => Ok(Ok(Arc::new(verified))),
             Err(Failure::Problem(problem)) => Ok(Err(problem)),
             Err(Failure::Server(error)) => Err(error),
@@ -217,7 +219,8 @@ pub(super) async fn post(cx: Context, action: Action) -> Result<Reply, VaultErro
     .await
 }
 
-fn verify(jws: Jws, key: Key, action: Action) -> Outcome<Verified> {
+fn verify(body: Option<&Map<String, Value>>, key: Key, action: Action) -> Outcome<Verified> {
+    let jws = Jws::of_body(body)?;
     jws.verify(&key)?;
     let new_key = match action {
         Action::KeyChange => Some(account::verify_key_change(&jws, &key)?),
