@@ -301,7 +301,7 @@ impl Context {
     pub async fn list_with_info(
         &self,
         prefix: &str,
-        describe: fn(&[u8]) -> Result<Map<String, Value>, VaultError>,
+        describe: impl Fn(&[u8]) -> Result<Map<String, Value>, VaultError>,
     ) -> Result<Response, VaultError> {
         let (mut response, mut info) = (self.list_stored(prefix).await?, Map::new());
         let fields = response.data.get_or_insert_default();

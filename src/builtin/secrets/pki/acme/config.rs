@@ -24,6 +24,7 @@ const VARIABLES: [&str; 2] = ["BAO_DISABLE_PUBLIC_ACME", "VAULT_DISABLE_PUBLIC_A
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+#[expect(clippy::enum_variant_names, reason = "they are the API's names")]
 pub(super) enum BindingPolicy {
     #[default]
     NotRequired,

@@ -66,8 +66,8 @@ impl Acl {
     }
 
     fn entries(&self) -> impl Iterator<Item = (Pattern, &Permissions)> {
-        let tables: [(_, fn(String) -> Pattern); 4] = [
-            (&self.exact, Pattern::Exact),
+        let tables = [
+            (&self.exact, Pattern::Exact as fn(String) -> Pattern),
             (&self.prefixes, Pattern::Prefix),
             (&self.segments, Pattern::Segments),
             (&self.unresolved, Pattern::Unresolved),
