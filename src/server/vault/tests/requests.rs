@@ -344,7 +344,7 @@ async fn mounts_that_cannot_be_are_refused_as_recorded() {
         (
             "x",
             json!({"type": "nosuchengine"}),
-            "unsupported type \"nosuchengine\": Holdfast supports database, generic, kv, pki, transit",
+            "unsupported type \"nosuchengine\": Holdfast supports database, generic, kv, pki, ssh, transit",
         ),
         (
             "sys/foo",
