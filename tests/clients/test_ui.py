@@ -258,8 +258,9 @@ def test_init_unseal_and_join(page, browser, fresh_cluster, downloads):
     *keys, token = browser.texts("#keys dd")
     page.screenshot("keys")
     browser.press(f"{TAB} {TAB}{ENTER}")
-    await_that("the key file", (downloads / "holdfast-keys.json").exists)
-    assert json.loads((downloads / "holdfast-keys.json").read_text())["keys_base64"] == keys
+    # Chromium reserves the name with an empty file, and then renames the download over it.
+    saved = await_that("the key file", (downloads / "holdfast-keys.json").read_text)
+    assert json.loads(saved)["keys_base64"] == keys
     browser.press(TAB + ENTER)
     page.tab_to("#unseal-key")
     assert token not in browser.texts("html")[0]
@@ -485,7 +486,9 @@ def test_snapshot_download_dry_run_and_restore(page, cluster, fresh_cluster, dow
     page.open(cluster.standbys()[0].address, cluster.root_token, "backups")
     page.click("#download button")
     page.shows("#download", "checksum matches")
-    (file,) = await_that("the file", lambda: list(downloads.glob("*.snap")))
+    (file,) = await_that(
+        "the file", lambda: [it for it in downloads.glob("*.snap") if it.stat().st_size]
+    )
     verify = [program_of("holdfast"), "operator", "raft", "snapshot", "verify", file]
     subprocess.run(verify, check=True)
     call(cluster, "PUT", "kv/a", value="after")
