@@ -5,7 +5,7 @@
 #                   needs only Rust, a C compiler and Python
 #   make test-rest  the lints and most other client tests; installs or names the tools it needs
 #   make server     the release binary: target/release/holdfast
-#   make dist       a stripped tarball and a .deb in target/dist
+#   make dist       tarballs and .deb packages for x86-64 and arm64, in target/dist
 #   make release-check   the long campaigns that the changes since their last pass can affect
 #
 # Longer runs: replay, jepsen, sim, model, mutants, cargo-mutants, loom, kills, faults, archive, bench,
@@ -618,9 +618,20 @@ PROGRAM := $(abspath $(or $(BINARY),$(HOLDFAST)))
 PROGRAM_BUILD := $(if $(BINARY),,server)
 PACKAGING_TEST := HOLDFAST_PROGRAM=$(PROGRAM) $(PYTEST)
 
-## A stripped tarball and a .deb in target/dist. Needs dpkg and binutils.
-dist: $(PROGRAM_BUILD)
-	src/packaging/dist.sh $(PROGRAM) target/dist
+## A stripped tarball and a .deb for each of ARCHITECTURES in target/dist, or only for BINARY.
+## docs/operating/install.md lists what it needs.
+ARCHITECTURES ?= x86_64 aarch64
+dist: $(if $(BINARY),,$(ARCHITECTURES:%=optimized-%))
+	for binary in $(or $(BINARY),$(ARCHITECTURES:%=target/optimized/%/holdfast)); do \
+	    src/packaging/dist.sh $$binary target/dist; done
+
+optimized-%: $(VENV)/installed
+	PYTHONPATH=tests/clients src/packaging/build.sh $* $(VENV)/bin/python tests/bench/train.py
+
+## The packaged binaries of both architectures in one cluster, and on each other's data directories.
+.PHONY: architectures
+architectures: dist
+	$(PYTEST) tests/clients/deployment/test_architectures.py
 
 ## Installs, upgrades and purges the .deb in a private mount namespace, and checks the
 ## systemd unit against the server's system calls. Needs root on Debian.

@@ -12,15 +12,22 @@ jobs:
     runs-on: ubuntu-24.04
     # The packages need the build machine's glibc or a later one.
     container: rust:1.95-bookworm
-    timeout-minutes: 60
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - name: Install the tools for optimizing and for arm64
+        run: |
+          apt-get update
+          apt-get install -y --no-install-recommends python3-venv qemu-user \
+            gcc-aarch64-linux-gnu libc6-dev-arm64-cross
+          rustup component add llvm-tools
+          rustup target add aarch64-unknown-linux-gnu
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: SOURCE_DATE_EPOCH=$(git log -1 --format=%ct) make dist
       - name: Check that the version matches the tag
-        run: target/release/holdfast version | grep -F "Holdfast $GITHUB_REF_NAME "
+        run: target/optimized/x86_64/holdfast version | grep -F "Holdfast $GITHUB_REF_NAME "
       - uses: actions/upload-artifact@v4
         with:
           name: packages
@@ -28,7 +35,12 @@ jobs:
           if-no-files-found: error
 
   image:
-    runs-on: ubuntu-24.04
+    strategy:
+      matrix:
+        include:
+          - { architecture: x86_64, runner: ubuntu-24.04 }
+          - { architecture: aarch64, runner: ubuntu-24.04-arm }
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
@@ -50,9 +62,9 @@ jobs:
           archive=holdfast-${GITHUB_REF_NAME#v}-image-$(uname -m).tar
           docker save --output "$archive" "$IMAGE"
           gzip "$archive"
-          sha256sum "$archive.gz" > SHA256SUMS
+          sha256sum "$archive.gz" > "$archive.gz.sha256"
       - uses: actions/upload-artifact@v4
         with:
-          name: image
+          name: image-${{ matrix.architecture }}
           path: target/image/
           if-no-files-found: error

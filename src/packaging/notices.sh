@@ -1,12 +1,16 @@
 #!/usr/bin/env bash
 # Prints the licences of the crates that are linked into the server. Each text appears once.
+#
+#   notices.sh [TARGET_TRIPLE]
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-cargo fetch --quiet --locked --target "$(rustc --print host-tuple)"
+triple=${1:-$(rustc --print host-tuple)}
+cargo fetch --quiet --locked --target "$triple"
 sources=("${CARGO_HOME:-$HOME/.cargo}"/registry/src/*)
 crates=$(cargo tree --offline --locked --package holdfast --edges normal,no-proc-macro \
-    --prefix none --no-dedupe --format '{p} {l}' | grep -v '^holdfast' | LC_ALL=C sort -u)
+    --target "$triple" --prefix none --no-dedupe --format '{p} {l}' |
+    grep -v '^holdfast' | LC_ALL=C sort -u)
 declare -A printed
 
 echo "Holdfast contains the following third-party software."

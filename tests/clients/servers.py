@@ -119,6 +119,8 @@ class Node:
         self.log = self.directory / "server.log"
         # A command that executes the server, such as prlimit.
         self.launcher = []
+        # Another binary than the one of its kind.
+        self.program = None
         self.process = None
         self.environment = {}
         self.config = self.directory / "config.hcl"
@@ -172,7 +174,7 @@ class Node:
         """Starts the process and waits until its API answers."""
         assert self.process is None, f"{self.name} is running"
         with self.log.open("ab") as log:
-            arguments = [program_of(self.kind), "server", f"-config={self.config}"]
+            arguments = [self.program or program_of(self.kind), "server", f"-config={self.config}"]
             self.process = start_process([*self.launcher, *arguments], log, self.environment)
         await_that(f"{self.name} to open its storage", self.is_open)
         return self

@@ -121,6 +121,7 @@ CAMPAIGNS = (
         omits=("tests/clients/deployment/", "tests/clients/provisioning/", "tests/clients/slow")
         + (BENCHMARKS + SIMULATOR + MODEL + MUTANTS + OPERATOR + SELF_INIT),
     ),
+    Campaign("architectures", uses=(PACKAGING, *clients())),
     on_processes("faults", omits=OPERATOR + SELF_INIT),
     Campaign("differential", uses=clients()),
     Campaign("openapi", uses=clients()),

@@ -1,0 +1,67 @@
+#!/usr/bin/env bash
+# Builds the server that `make dist` packages, as target/optimized/ARCHITECTURE/holdfast.
+#
+#   build.sh ARCHITECTURE TRAINING_COMMAND...
+#
+# For this machine's architecture, it builds twice. The training command runs the first binary,
+# which it finds in HOLDFAST_PROGRAM, and the compiler optimizes the second for what that run did.
+# A profile fits only one architecture, so a cross build has none.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+source src/packaging/architecture.sh
+
+architecture=${1:?usage: build.sh ARCHITECTURE TRAINING_COMMAND...}
+use_architecture "$architecture"
+directory=$PWD/target/optimized/$architecture
+built=$directory/$triple/release/holdfast
+# The last version for which conda-forge has the standard library of both architectures.
+conda_rust=1.94
+
+# Puts the programs of some conda-forge packages on PATH. ADVICE is the other way to get them.
+from_conda() { # folder advice package...
+    local prefix=$PWD/target/tools/$1
+    if [[ ! -d $prefix/bin ]]; then
+        need micromamba "install it, or run '$2'"
+        micromamba create --quiet --yes --prefix "$prefix" --override-channels \
+            --channel conda-forge "${@:3}"
+    fi
+    PATH=$prefix/bin:$PATH
+}
+
+# With `--target`, the flags do not reach build scripts and macros.
+build() { # rustc-flag...
+    RUSTFLAGS="${RUSTFLAGS:-} $*" CARGO_PROFILE_RELEASE_LTO=thin cargo build --release --locked \
+        --package holdfast --target "$triple" --target-dir "$directory"
+}
+
+cross_build() {
+    if [[ ! -d $(rustc --print target-libdir --target "$triple") ]]; then
+        from_conda "rust-$architecture" "rustup target add $triple" \
+            "rust=$conda_rust" "rust-std-$triple=$conda_rust"
+    fi
+    build "-Clinker=${tool_prefix}gcc"
+}
+
+guided_build() { # training-command...
+    local llvm counts=$directory/counts merged
+    # The format of the counts changes with LLVM, so the tool must match the compiler.
+    llvm=$(rustc --version --verbose | sed -En 's/^LLVM version: ([0-9]+).*/\1/p')
+    PATH=$(rustc --print target-libdir)/../bin:$PATH
+    [[ $(llvm-profdata --version 2> /dev/null) == *"version $llvm."* ]] ||
+        from_conda "llvm-$llvm" "rustup component add llvm-tools" "llvm-tools=$llvm"
+
+    build "-Cprofile-generate=$counts"
+    rm -rf "$counts" "$directory"/*.profdata
+    HOLDFAST_PROGRAM=$built "$@"
+    # Cargo rebuilds when a flag changes, but not when the file that it names does.
+    merged=$directory/$(date +%s).profdata
+    llvm-profdata merge --output "$merged" "$counts"
+    build "-Cprofile-use=$merged"
+}
+
+if [[ $tool_prefix ]]; then
+    cross_build
+else
+    guided_build "${@:2}"
+fi
+cp "$built" "$directory/holdfast"
