@@ -31,7 +31,8 @@ WORKLOADS = [
     ("Reads, TLS", "read", 64, "tls"),
 ]
 VERSIONED = [("Writes, KV v2", "write v2", 64, "leader"), ("Reads, KV v2", "read v2", 64, "leader")]
-AUDITED = [(f"{call.title()}s, policy and audit", call, 64, "leader") for call in ("write", "read")]
+# With a token that has a policy, and with a file audit device.
+DEPLOYED = [(f"{it.title()}s, as deployed", f"{it} v2", 64, "tls") for it in ("write", "read")]
 
 
 class Bench:
@@ -157,13 +158,16 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=int, default=3, help="duration of one slice")
     parser.add_argument("--slices", type=int, default=3, help="slices per workload and server")
+    parser.add_argument("--only-deployed", action="store_true", help="stop after the first rows")
     parser.add_argument("--plot", type=pathlib.Path, default="target/bench.svg")
     arguments = parser.parse_args()
     bench = Bench(arguments.seconds, arguments.slices)
     kinds = ("holdfast", "openbao", "vault")
     heading("Requests/s", *NAMES, "× OpenBao", *(f"CPU µs, {name}" for name in NAMES))
     with contextlib.ExitStack() as stack:
-        bench.throughput([contenders.vault(stack, kind, audited=True) for kind in kinds], AUDITED)
+        bench.throughput([contenders.vault(stack, kind, audited=True) for kind in kinds], DEPLOYED)
+    if arguments.only_deployed:
+        return
     with contextlib.ExitStack() as stack:
         servers = [*(contenders.vault(stack, kind) for kind in kinds), contenders.etcd(stack)]
 

@@ -65,7 +65,7 @@ def vault(stack: contextlib.ExitStack, kind: str, audited: bool = False) -> Cont
     if audited and kind == "vault":
         put(first, token, "sys/audit/file", type="file", options={"file_path": log})
     if audited:
-        put(first, token, "sys/policies/acl/app", policy=rule("kv/*"))
+        put(first, token, "sys/policies/acl/app", policy=rule("v2/data/*"))
         token = put(first, token, "auth/token/create", policies=["app"])["auth"]["client_token"]
     ports, pids = zip(*((node.port, node.process.pid) for node in cluster.nodes), strict=True)
 
