@@ -158,7 +158,8 @@ impl Inventory {
     /// The parts of `whole` that its files can recover.
     pub(super) fn parts_of<'a>(&self, whole: &Window<'a>) -> Vec<Window<'a>> {
         let (stream, mut parts) = (whole.stream, Vec::<Window<'a>>::new());
-        for base in stream.bases.iter().filter(|it| self.has(stream, it)) {
+        let bases = (stream.bases.iter()).filter(|it| whole.start.index <= it.index);
+        for base in bases.filter(|it| self.has(stream, it)) {
             let hole = self
                 .holes_of(stream)
                 .iter()
@@ -187,7 +188,7 @@ impl Inventory {
         let lost = stream
             .bases
             .iter()
-            .filter(|it| !listing.bases.contains(&it.index));
+            .filter(|it| from <= it.index && !listing.bases.contains(&it.index));
         self.bases
             .extend(lost.map(|it| (stream.folder.clone(), it.index)));
         let mut missing = listing.missing(from, window.end.index);
@@ -198,7 +199,7 @@ impl Inventory {
             .filter_map(|base| missing.iter().find(|it| base.index < it.last));
         let firsts = BTreeSet::from_iter(firsts.map(|it| it.after));
         missing.retain(|it| firsts.contains(&it.after));
-        let mut holes = Vec::new();
+        let holes = self.holes.entry(stream.folder.clone()).or_default();
         for (number, hole) in missing.into_iter().enumerate() {
             // A batch that cannot be read ends no window, so its base has none.
             let batch = match hole.preceding.filter(|_| number < HOLES_MAX) {
@@ -210,7 +211,6 @@ impl Inventory {
             };
             holes.push((batch.map(|it| it.end()).unwrap_or_default(), hole.last));
         }
-        self.holes.insert(stream.folder.clone(), holes);
         Ok(())
     }
 }
@@ -303,7 +303,30 @@ impl Schedules {
 #[cfg(test)]
 mod tests {
     use super::super::Base;
+    use super::super::stream::End;
     use super::*;
+
+    #[test]
+    fn base_after_the_last_batch_stays_recoverable_when_its_stream_ends() {
+        let at = |index| Position { index, time: index };
+        let base = |index| Base {
+            index,
+            time: index,
+            ..Base::default()
+        };
+        for (bases, expected) in [(vec![7], vec![(7, 7)]), (vec![2, 7], vec![(2, 5), (7, 7)])] {
+            let mut streams = [Stream::new(("a", "b"), String::new(), at(1))];
+            streams[0].bases = bases.into_iter().map(base).collect();
+            streams[0].end = Some(End {
+                position: at(5),
+                reason: "a restart".into(),
+            });
+            let (inventory, windows) = (Inventory::default(), windows(&streams, None));
+            let parts = windows.iter().flat_map(|it| inventory.parts_of(it));
+            let found = Vec::from_iter(parts.map(|it| (it.start.index, it.end.index)));
+            assert_eq!(found, expected);
+        }
+    }
 
     #[test]
     fn hole_never_extends_a_window() {

@@ -200,6 +200,23 @@ impl Stream {
             is_cut_short: false,
         })
     }
+
+    /// A window of one point for each base that the stream broke too early to reach. A new leader
+    /// reports such a point before it has looked for the last batch, so the point must stay.
+    fn stranded(&self) -> impl Iterator<Item = Window<'_>> {
+        let end = (self.end.as_ref()).filter(|_| self.key.is_some() && self.supersedes_times());
+        let end = end.map(|it| it.position);
+        let is_later = move |it: &Position| {
+            end.is_some_and(|end| end != *it && end.index <= it.index && end.time <= it.time)
+        };
+        let points = self.bases.iter().map(Base::position).filter(is_later);
+        points.map(|point| Window {
+            stream: self,
+            start: point,
+            end: point,
+            is_cut_short: false,
+        })
+    }
 }
 
 impl Base {
@@ -239,20 +256,23 @@ pub(super) fn windows<'a>(
     streams: &'a [Stream],
     head: Option<&(String, Position)>,
 ) -> Vec<Window<'a>> {
-    let window = |(number, stream): (usize, &'a Stream)| {
+    let mut windows = Vec::new();
+    for (number, stream) in streams.iter().enumerate() {
         let head = head.filter(|(folder, _)| *folder == stream.folder);
-        let mut window = stream.window(head.map(|(_, position)| *position))?;
-        for later in streams[number + 1..]
-            .iter()
-            .filter(|it| it.supersedes_times())
-        {
-            if window.start.time < later.opened {
-                window.end.time = window.end.time.min(later.opened);
+        if let Some(mut window) = stream.window(head.map(|(_, position)| *position)) {
+            for later in streams[number + 1..]
+                .iter()
+                .filter(|it| it.supersedes_times())
+            {
+                if window.start.time < later.opened {
+                    window.end.time = window.end.time.min(later.opened);
+                }
             }
+            windows.push(window);
         }
-        Some(window)
-    };
-    streams.iter().enumerate().filter_map(window).collect()
+        windows.extend(stream.stranded());
+    }
+    windows
 }
 
 /// The error for a point that no window contains.
