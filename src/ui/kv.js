@@ -2,7 +2,7 @@
 
 /** @import { Version } from "./types.js" */
 import { allows, ApiError, encodePath, except, read, readCapabilities } from "./api.js";
-import { readText, send, write } from "./api.js";
+import { readText, send, statusOf, write } from "./api.js";
 import { parseExactly } from "./json.js";
 import { access } from "./state.js";
 
@@ -43,9 +43,25 @@ export function isFolder(/** @type {Place} */ { name }) {
 
 /** @param {Place} folder @param {string} after @returns {Promise<string[]>} */
 export async function list(folder, after, snapshotId = "") {
-  let query = `list=true&limit=${PAGE_SIZE}&after=${encodeURIComponent(after)}`;
-  if (snapshotId) query += `&read_snapshot_id=${snapshotId}`;
-  return (await read(`${url(folder, "metadata")}?${query}`).catch(except(404)))?.keys ?? [];
+  /** @param {string} last @returns {Promise<string[]>} */
+  const page = async (last, limit = "") => {
+    let query = `list=true${limit}&after=${encodeURIComponent(last)}`;
+    if (snapshotId) query += `&read_snapshot_id=${snapshotId}`;
+    return (await read(`${url(folder, "metadata")}?${query}`).catch(except(404)))?.keys ?? [];
+  };
+  try {
+    return await page(after, `&limit=${PAGE_SIZE}`);
+  } catch (error) {
+    if (statusOf(error) !== 403) throw error;
+  }
+  // A policy's `pagination_limit` denies a larger limit, and shortens a page that has none.
+  let keys = await page(after);
+  const names = [...keys];
+  while (keys.length > 0 && names.length < PAGE_SIZE) {
+    keys = await page(names[names.length - 1]);
+    names.push(...keys);
+  }
+  return names.slice(0, PAGE_SIZE);
 }
 
 /** Lists whole pages until it has `count` names, or all of them. */

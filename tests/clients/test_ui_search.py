@@ -53,6 +53,17 @@ def test_search_finds_names_across_folders_and_mounts(page, browser, cluster):
     assert browser.texts("#search-list a") == ["v1/deep/er/db"]
 
 
+def test_folder_is_listed_under_a_small_pagination_limit(page, browser, cluster):
+    names = [f"name{number}" for number in range(5)]
+    for name in names:
+        put(cluster, f"team/v2/paged/{name}", "{}")
+    rules = 'path "team/v2/*" { capabilities = ["list"], pagination_limit = 2 }'
+    page.open(cluster.nodes[0].address, token_with(cluster, rules), "secrets")
+    page.submit("#path", "team/v2/paged/")
+    page.shows("#folder-list", names[-1])
+    assert browser.texts("#folder-list button") == names
+
+
 def test_dotenv_import_reports_what_it_interprets_or_refuses(page, browser, cluster, tmp_path):
     def choose(content):
         (tmp_path / "app.env").write_bytes(content)
