@@ -92,7 +92,7 @@ def test_data_directory_opens_on_the_other_architecture(fresh_cluster, setting, 
     cluster.form(1, 1).mount_kv()
     for architecture in (FOREIGN if first == HOST else HOST, first):
         secrets.write_through(node)
-        await_that("a snapshot", lambda: any((node.data / "raft/snapshots").iterdir()))
+        await_that("a snapshot", lambda: "snapshot written" in node.log.read_text())
         node.kill()
         assign(node, architecture).start().unseal(cluster.keys)
         assert is_emulated(node) == (architecture == FOREIGN)
