@@ -259,18 +259,15 @@ pub(super) fn windows<'a>(
     let mut windows = Vec::new();
     for (number, stream) in streams.iter().enumerate() {
         let head = head.filter(|(folder, _)| *folder == stream.folder);
+        let later = (streams[number + 1..].iter()).filter(|it| it.supersedes_times());
+        let openings = later.map(|it| it.opened);
         if let Some(mut window) = stream.window(head.map(|(_, position)| *position)) {
-            for later in streams[number + 1..]
-                .iter()
-                .filter(|it| it.supersedes_times())
-            {
-                if window.start.time < later.opened {
-                    window.end.time = window.end.time.min(later.opened);
-                }
-            }
+            let inside = openings.clone().filter(|&it| window.start.time < it);
+            window.end.time = inside.fold(window.end.time, u64::min);
             windows.push(window);
         }
-        windows.extend(stream.stranded());
+        let is_own = |point: &Window<'_>| openings.clone().all(|it| point.start.time < it);
+        windows.extend(stream.stranded().filter(is_own));
     }
     windows
 }
@@ -323,6 +320,28 @@ impl fmt::Debug for StreamKey {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn base_in_the_times_of_a_later_stream_is_no_window() {
+        let at = |index| Position { index, time: index };
+        let mut first = Stream::new(("a", "b"), String::new(), at(1));
+        first.bases = vec![Base {
+            index: 7,
+            time: 7,
+            ..Base::default()
+        }];
+        first.end = Some(End {
+            position: at(5),
+            reason: "a restart".into(),
+        });
+        for (opened, count) in [(6, 0), (7, 0), (8, 1)] {
+            let streams = [
+                first.clone(),
+                Stream::new(("a", "b"), String::new(), at(opened)),
+            ];
+            assert_eq!(windows(&streams, None).len(), count, "opened at {opened}");
+        }
+    }
 
     #[test]
     fn later_stream_takes_over_the_times_that_it_passed() {
