@@ -631,7 +631,7 @@ optimized-%: $(VENV)/installed
 ## The packaged binaries of both architectures in one cluster, and on each other's data directories.
 .PHONY: architectures
 architectures: dist
-	HOLDFAST_PROGRAM=$(CURDIR)/target/optimized/$$(uname -m)/holdfast \
+	HOLDFAST_PROGRAM="$(CURDIR)/target/optimized/$$(uname -m)/holdfast" \
 	    $(PYTEST) tests/clients/deployment/test_architectures.py
 
 ## Installs, upgrades and purges the .deb in a private mount namespace, and checks the

@@ -20,18 +20,24 @@ conda_rust=1.94
 # Puts the programs of some conda-forge packages on PATH. ADVICE is the other way to get them.
 from_conda() { # folder advice package...
     local prefix=$PWD/target/tools/$1
-    if [[ ! -d $prefix/bin ]]; then
+    if [[ ! -f $prefix/installed ]]; then
         need micromamba "install it, or run '$2'"
+        rm -rf "$prefix"
         micromamba create --quiet --yes --prefix "$prefix" --override-channels \
             --channel conda-forge "${@:3}"
+        touch "$prefix/installed"
     fi
     PATH=$prefix/bin:$PATH
 }
 
-# With `--target`, the flags do not reach build scripts and macros.
-build() { # rustc-flag...
-    RUSTFLAGS="${RUSTFLAGS:-} $*" CARGO_PROFILE_RELEASE_LTO=thin cargo build --release --locked \
-        --package holdfast --target "$triple" --target-dir "$directory"
+# With `--target`, the flags do not reach build scripts and macros. In their encoded form, a path
+# may contain spaces.
+build() { # rustc-flag
+    local flags
+    read -ra flags <<< "${RUSTFLAGS:-}"
+    CARGO_ENCODED_RUSTFLAGS=$(printf '%s\x1f' "$1" "${flags[@]}" | head -c -1) \
+        CARGO_PROFILE_RELEASE_LTO=thin cargo build --release --locked --package holdfast \
+        --target "$triple" --target-dir "$directory"
 }
 
 cross_build() {

@@ -7,6 +7,7 @@ kernel, so it tests formats and page arithmetic, but cannot show a race that onl
 import os
 import platform
 import random
+import re
 import tomllib
 
 import pytest
@@ -69,9 +70,11 @@ class Secrets:
 def setting(request, programs):
     """The options of a cluster, and a function that gives a stopped node an architecture."""
     page_bytes, wal_io = request.param
+    emulator = [f"qemu-{FOREIGN}", "-L", f"/usr/{FOREIGN}-linux-gnu", "-p", str(page_bytes)]
+    shown = run(*emulator, "-E", "LD_SHOW_AUXV=1", programs[FOREIGN], "version")
+    assert re.search(rf"AT_PAGESZ: +{page_bytes}\n", shown), "use QEMU 8 or older, which honours -p"
 
     def assign(node, architecture):
-        emulator = [f"qemu-{FOREIGN}", "-L", f"/usr/{FOREIGN}-linux-gnu", "-p", str(page_bytes)]
         node.launcher = [] if architecture == HOST else emulator
         node.program = programs[architecture]
         return node
