@@ -55,6 +55,8 @@ type Job = (Vec<u8>, oneshot::Sender<Result<(), String>>);
 pub(super) struct Sink {
     device: String,
     jobs: mpsc::Sender<Job>,
+    /// Records that the next caller to resume passes on.
+    held: Mutex<Vec<Job>>,
     writing_since: Arc<Mutex<Option<Instant>>>,
     last_logged: Mutex<Option<Instant>>,
 }
@@ -71,6 +73,7 @@ impl Sink {
         Self {
             device: device.to_owned(),
             jobs,
+            held: Mutex::default(),
             writing_since,
             last_logged: Mutex::default(),
         }
@@ -96,9 +99,13 @@ impl Sink {
             return Err(BLOCKED.to_owned());
         }
         let (done, written) = oneshot::channel();
-        self.jobs
-            .send((line, done))
-            .map_err(|_| "the device is not running")?;
+        lock(&self.held).push((line, done));
+        // Waking the thread costs more than a record, so the requests that are ready share that.
+        tokio::task::yield_now().await;
+        let held = std::mem::take(&mut *lock(&self.held));
+        for job in held {
+            (self.jobs.send(job)).map_err(|_| "the device is not running")?;
+        }
         let written = tokio::time::timeout(WAIT_MAX, written).await;
         written.ok().and_then(Result::ok).ok_or(BLOCKED)?
     }
