@@ -13,7 +13,7 @@ mod snapshots;
 mod windows;
 
 use std::collections::BTreeSet;
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, bail, ensure};
 use serde_json::json;
@@ -90,8 +90,8 @@ pub async fn check_outside(
 async fn observe(operator: &mut Operator<'_>, at: usize) -> anyhow::Result<()> {
     let cluster = operator.cluster(at);
     let world = serde_json::from_value(operator.read(at, WORLD).await?["id"].take())?;
-    let is_superseded = cluster.stored.dr.role == Role::Primary
-        && operator.read(at, "sys/replication/dr/status").await?["successor"].is_string();
+    let is_superseded =
+        cluster.stored.dr.role == Role::Primary && reports_successor(operator, at).await?;
     let health = operator.ask(at, Request::get("sys/health")).await?.json();
     if (health["drill"] == true) != cluster.is_drill() {
         let detail = format!("{} reports drill={}", CLUSTERS[at], health["drill"]);
@@ -100,6 +100,23 @@ async fn observe(operator: &mut Operator<'_>, at: usize) -> anyhow::Result<()> {
     let stored = &mut operator.model.clusters[at].stored;
     (stored.data.world, stored.dr.is_superseded) = (world, is_superseded);
     Ok(())
+}
+
+/// A primary that was down during a promotion learns of it some time after its start. The checks
+/// would hold it to its schedules if they began before that.
+async fn reports_successor(operator: &Operator<'_>, at: usize) -> anyhow::Result<bool> {
+    /// A promoted cluster repeats its claim at least every eight seconds.
+    const ANNOUNCED_WITHIN: Duration = Duration::from_secs(10);
+    let start = Instant::now();
+    loop {
+        if operator.read(at, "sys/replication/dr/status").await?["successor"].is_string() {
+            return Ok(true);
+        }
+        if !operator.model.expects_successor(at) || ANNOUNCED_WITHIN < start.elapsed() {
+            return Ok(false);
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
 }
 
 /// Writes a secret whose name is `number`.

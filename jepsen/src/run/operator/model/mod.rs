@@ -200,6 +200,20 @@ impl Model {
         })
     }
 
+    /// Whether a primary is about to hear from a secondary that has taken over from it.
+    pub fn expects_successor(&self, primary: usize) -> bool {
+        let (cluster, ours) = (&self.clusters[primary], &self.clusters[primary].stored.dr);
+        let announces = |(other, registration): (&Cluster, Option<Id>)| {
+            let theirs = &other.stored.dr;
+            let earlier = theirs.promotions.split_last().map(|(_, earlier)| earlier);
+            let is_next = theirs.role == Role::Primary && earlier == Some(&ours.promotions[..]);
+            is_next && registration.is_some() && other.serves_clients() && !other.is_drill()
+        };
+        ours.has_successor
+            && !cluster.is_disk_full
+            && self.clusters.iter().zip(ours.secondaries).any(announces)
+    }
+
     /// An operator who is told that a rekey is complete destroys the old shares.
     pub fn discard_shares(&mut self, action: &Action) {
         let cluster = &mut self.clusters[action.cluster];
