@@ -9,6 +9,8 @@ from .target import Outcome, Target
 
 REQUESTS_PER_SEED = 100
 FAILURES = ("only Holdfast allows", "only OpenBao allows", "different effect")
+# The areas whose names ignore case; see docs/auth/policies.md.
+IGNORING_CASE = ("policies", "users", "entity", "group", "approle", "jwt", "kubernetes")
 
 
 def classify(caller: Caller, request: Request, ours: Outcome, theirs: Outcome) -> str:
@@ -44,7 +46,7 @@ def is_respelled(path: str) -> bool:
 
 def denies_respelled(caller: Caller, path: str) -> bool:
     """Whether a deny with capitals names the path, or a folder above it, in another case."""
-    denied = [rule.path for rule in caller.rules if "deny" in rule.capabilities]
+    denied = [it.path.removeprefix("/") for it in caller.rules if "deny" in it.capabilities]
     literals = [re.split(r"[+*]", pattern)[0] for pattern in denied]
     return any(not it.islower() and f"{path.lower()}/".startswith(it.lower()) for it in literals)
 
@@ -65,7 +67,7 @@ def expected_refusal(caller: Caller, request: Request, ours: Outcome) -> str | N
     is_lowered = re.search("/(role|request-headers)/[^/]*[A-Z]", path)
     if ours.status == 403 and (is_respelled(path) or is_lowered):
         return "stricter: the stored spelling of the name is denied"
-    if ours.status == 403 and request.area == "policies" and denies_respelled(caller, path):
+    if ours.status == 403 and request.area in IGNORING_CASE and denies_respelled(caller, path):
         return "stricter: a deny covers every spelling"
     if (
         ours.status == 403
