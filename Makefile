@@ -31,9 +31,9 @@ ETCD := $(or $(shell command -v etcd),$(TOOLS)/etcd/bin/etcd)
 HOLDFAST := target/release/holdfast
 JEPSEN := target/release/jepsen
 NODE_VAULT := $(TOOLS)/node-vault/node_modules/node-vault/package.json
-NODE_VAULT_VERSION := 0.12.0
+NODE_VAULT_VERSION := 0.13.0
 OIDC_PROVIDER := $(TOOLS)/oidc-provider/node_modules/oidc-provider/package.json
-OIDC_PROVIDER_VERSION := 9.16.1
+OIDC_PROVIDER_VERSION := 9.17.0
 VAULTRS := target/vaultrs/debug/vaultrs-calls
 
 # The reference server comes with its command line client from PyPI.
@@ -587,7 +587,7 @@ $(AZURITE): | system-tools
 	npm install --no-audit --no-fund --omit=optional --ignore-scripts --loglevel=error \
 	    --prefix $(TOOLS)/azurite azurite@$(AZURITE_VERSION)
 
-# A client library; Debian's npm brings the node that runs it.
+# A client library.
 $(NODE_VAULT): | system-tools
 	npm install --no-audit --no-fund --ignore-scripts --loglevel=error \
 	    --prefix $(TOOLS)/node-vault node-vault@$(NODE_VAULT_VERSION)

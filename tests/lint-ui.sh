@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-packages="eslint@9.39.1 @eslint/js@9.39.1 globals@16.5.0 typescript@5.9.3"
+packages="eslint@10.17.0 @eslint/js@10.0.1 globals@17.16.0 typescript@7.1.2"
 tools=target/tools/lint-ui
 
 if [[ $(cat $tools/installed 2> /dev/null) != "$packages" ]]; then

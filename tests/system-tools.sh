@@ -5,7 +5,7 @@ set -euo pipefail
 
 programs=(cc:gcc git:git) toolchain=(cargo) scope=${1:-}
 if [[ $scope != --basic ]]; then
-    programs+=(node:nodejs npm:npm openssl:openssl pgbouncer:pgbouncer xz:xz-utils
+    programs+=(openssl:openssl pgbouncer:pgbouncer xz:xz-utils
         mariadbd:mariadb-server-core mariadb:mariadb-client-core
         ssh:openssh-client ssh-keygen:openssh-client curl:curl
         chromium:chromium chromedriver:chromium-driver dpkg-deb:dpkg strip:binutils)
@@ -41,6 +41,10 @@ fi
 for program in "${toolchain[@]}"; do
     has $program || missing+=("$program (part of the Rust toolchain)")
 done
+# Debian's Node.js is too old.
+[[ $scope == --basic ]] ||
+    { has npm && node -e 'process.exit(parseInt(process.versions.node) < 26 ? 1 : 0)'; } ||
+    missing+=("Node.js 26 or later, with npm (https://nodejs.org)")
 if ((${#missing[@]})); then
     echo "The tests need these programs. Install them or add them to PATH:" >&2
     printf '  %s\n' "${missing[@]}" >&2

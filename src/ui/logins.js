@@ -89,7 +89,10 @@ async function drawList(page, { noun }, folder) {
   page.root.append(section);
 }
 
-/** @param {Page} page @param {Kind} kind @param {string} folder @param {ReturnType<createInputs>} inputs */
+/**
+ * @param {Page} page @param {Kind} kind @param {string} folder
+ * @param {ReturnType<typeof createInputs>} inputs
+ */
 function drawCreation(page, { noun, names }, folder, inputs) {
   const field = createText("Name", "name");
   page.isChanged = inputs.isChanged;
