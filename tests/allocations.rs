@@ -124,7 +124,7 @@ fn start(folder: &std::path::Path) -> Client {
         tokio::runtime::Runtime::new()
             .unwrap()
             .block_on(server)
-            .unwrap();
+            .unwrap()
     });
     let mut client = Client {
         stream: wait_for(|| TcpStream::connect(api).ok()),

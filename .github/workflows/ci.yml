@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-24.04
     # As root on Debian, the tests install the system packages that they need.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Reaps the children of servers that the tests kill, and gives Chromium shared memory.
       options: --init --shm-size=2g
     timeout-minutes: 90
@@ -25,6 +25,9 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
       - run: .ci/run

@@ -11,7 +11,7 @@ jobs:
   packages:
     runs-on: ubuntu-24.04
     # The packages need the build machine's glibc or a later one.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4

@@ -31,7 +31,6 @@ pub struct CheckArguments {
 
 /// Prints a line a file; exits 0 when all are linearizable, 1 when one is
 /// not, 2 when one is undecided, 255 when one cannot be read.
-#[must_use]
 pub fn run(arguments: &CheckArguments) -> ExitCode {
     let budget = Budget {
         time: Duration::from_secs(arguments.seconds),

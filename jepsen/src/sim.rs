@@ -51,7 +51,6 @@ fn parse_range(text: &str) -> anyhow::Result<std::ops::Range<u64>> {
 /// Exits 0 when every run held, 1 when one failed, 3 when something that a
 /// campaign must have seen was never seen, 4 when the linearizability check of a
 /// seed reached no verdict.
-#[must_use]
 pub fn run(arguments: &SimArguments) -> ExitCode {
     // A panic of the code under test is a verdict, not a message.
     std::panic::set_hook(Box::new(|_| {}));

@@ -70,7 +70,8 @@ pub fn without_waiting<T>(read: impl FnOnce() -> T) -> Option<T> {
         }
     }
     let _outer = Scope(HAS_MISSED.replace(Some(false)));
-    Some(read()).filter(|_| HAS_MISSED.get() == Some(false))
+    let value = read();
+    (HAS_MISSED.get() == Some(false)).then_some(value)
 }
 
 /// The handler to restore for a SIGBUS that has another cause.

@@ -387,6 +387,6 @@ impl Tap for Arc<Recorder> {
 
     fn lives(&mut self) -> bool {
         let spend = |left: u32| left.checked_sub(u32::from(left != u32::MAX));
-        (self.effects_left.fetch_update(Relaxed, Relaxed, spend)).is_ok()
+        (self.effects_left.try_update(Relaxed, Relaxed, spend)).is_ok()
     }
 }

@@ -14,8 +14,7 @@ architecture=${1:?usage: build.sh ARCHITECTURE TRAINING_COMMAND...}
 use_architecture "$architecture"
 directory=$PWD/target/optimized/$architecture
 built=$directory/$triple/release/holdfast
-# The last version for which conda-forge has the standard library of both architectures.
-conda_rust=1.94
+conda_rust=$(sed -En 's/^rust-version = "(.*)"/\1/p' Cargo.toml)
 
 # Puts the programs of some conda-forge packages on PATH. ADVICE is the other way to get them.
 from_conda() { # folder advice package...
@@ -42,7 +41,7 @@ build() { # rustc-flag
 
 cross_build() {
     if [[ ! -d $(rustc --print target-libdir --target "$triple") ]]; then
-        from_conda "rust-$architecture" "rustup target add $triple" \
+        from_conda "rust-$conda_rust-$architecture" "rustup target add $triple" \
             "rust=$conda_rust" "rust-std-$triple=$conda_rust"
     fi
     build "-Clinker=${tool_prefix}gcc"

@@ -209,6 +209,10 @@ impl Transport {
 
     /// Returns once `peer` has verified and staged the snapshot. Resumes an interrupted stream as
     /// long as it makes progress.
+    #[allow(
+        clippy::result_large_err,
+        reason = "`SnapshotSendError` is released, and rare"
+    )]
     pub async fn send_snapshot(
         &self,
         peer: NodeId,

@@ -76,7 +76,7 @@ fn one_survivor_of_three_gets_its_file_and_nothing_is_written_before() {
     let path = survivor(folder.path(), "n2", 9);
     let file = path.join("raft/peers.json");
     let planned = holdfast(&["operator", "recover", text(&path)]);
-    assert_eq!(planned.code, 0, "{}", &planned.errors);
+    assert_eq!(planned.code, 0, "{}", planned.errors);
     let peers: serde_json::Value = serde_json::from_str(&planned.output).unwrap();
     assert_eq!(peers[0]["address"], "n2.example:8201");
     let said = &planned.errors;
@@ -86,7 +86,7 @@ fn one_survivor_of_three_gets_its_file_and_nothing_is_written_before() {
     assert!(!said.contains("SSSS"), "no content of entries");
     assert!(!file.exists());
     let applied = holdfast(&["operator", "recover", "-apply", text(&path)]);
-    assert_eq!(applied.code, 0, "{}", &applied.errors);
+    assert_eq!(applied.code, 0, "{}", applied.errors);
     let written = fs::read_to_string(file).unwrap();
     assert!(
         written.contains(r#""id": "n2""#) && !written.contains("n1"),
@@ -99,7 +99,7 @@ fn reports_of_other_machines_serve_as_well() {
     let folder = tempfile::tempdir().unwrap();
     let path = survivor(folder.path(), "n3", 5);
     let report = holdfast(&["operator", "recover", "-report", text(&path)]);
-    assert_eq!(report.code, 0, "{}", &report.errors);
+    assert_eq!(report.code, 0, "{}", report.errors);
     let file = folder.path().join("n3.json");
     fs::write(&file, &report.output).unwrap();
     let planned = holdfast(&["operator", "recover", text(&file)]);

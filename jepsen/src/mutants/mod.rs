@@ -66,7 +66,6 @@ pub struct MutantsArguments {
 
 /// Exits 0 when every mutant was noticed, 1 when one was not, 255 when the
 /// question could not be answered.
-#[must_use]
 pub fn run(arguments: &MutantsArguments) -> ExitCode {
     exit_code(answer(arguments))
 }

@@ -28,6 +28,7 @@ pub struct Options {
     /// Continue past the time limit until each mode of each nemesis has fired. This is the
     /// default without --time-limit and --rounds.
     // Declared before those two, because clap would take their defaults for arguments.
+    #[allow(clippy::duplicated_attributes, reason = "the two conditions differ")]
     #[arg(
         long,
         default_value = "true",

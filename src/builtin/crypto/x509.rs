@@ -215,10 +215,8 @@ pub(crate) fn attributes(name: &Name, oid: Oid) -> Vec<String> {
 }
 
 pub(crate) fn text_of(value: &Any) -> String {
-    let units = value
-        .value()
-        .chunks_exact(2)
-        .map(|it| u16::from_be_bytes([it[0], it[1]]));
+    let (pairs, _) = value.value().as_chunks();
+    let units = pairs.iter().copied().map(u16::from_be_bytes);
     match value.tag() {
         Tag::BmpString => String::from_utf16_lossy(&Vec::from_iter(units)),
         _ => String::from_utf8_lossy(value.value()).into_owned(),

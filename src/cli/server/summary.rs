@@ -27,7 +27,13 @@ pub(super) async fn print(server: &Server) {
         .path
         .as_ref()
         .map(|path| path.display().to_string());
-    let of_raft = |value: String| Some(value).filter(|_| config.has_raft).unwrap_or_default();
+    let of_raft = |value: String| {
+        if config.has_raft {
+            value
+        } else {
+            String::new()
+        }
+    };
     let rows = [
         ("Version", version()),
         ("Node ID", of_raft(text(&settings["node_id"]))),

@@ -36,17 +36,10 @@ impl Proxy {
         });
         let exempt = exempt.collect::<Vec<_>>().join(",");
         let uri = origin.to_string().parse().map_err(io::Error::other)?;
-        let select = |exempt: &str| {
-            Matcher::builder()
-                .https(&url)
-                .no(exempt)
-                .build()
-                .intercept(&uri)
-        };
         // The value may contain a password.
         let invalid = || io::Error::other("HTTPS_PROXY is not an http or https URL");
-        select("").ok_or_else(invalid)?;
-        let Some(proxy) = select(&exempt) else {
+        let matcher = Matcher::builder().https(&url).no(exempt).build_strict();
+        let Some(proxy) = matcher.map_err(|_| invalid())?.intercept(&uri) else {
             return Ok(None);
         };
         Ok(Some(Self {

@@ -141,7 +141,7 @@ impl Space {
     /// Charges clean-up to the allowance, unless that is used up.
     pub fn spend_allowance(&self, bytes: u64) -> bool {
         let spend = |left: u64| (0 < left).then(|| left.saturating_sub(bytes));
-        self.allowance.fetch_update(Relaxed, Relaxed, spend).is_ok()
+        self.allowance.try_update(Relaxed, Relaxed, spend).is_ok()
     }
 
     /// Notes that a write was refused because this node's disk, or other voters', is short.

@@ -9,6 +9,11 @@
 //! core, buffers without bound, or parses a frame from an unauthenticated client. It does not know
 //! where snapshots are stored, or what a forwarded connection carries.
 
+#![allow(
+    clippy::result_large_err,
+    reason = "`SnapshotSendError` is released, and rare"
+)]
+
 mod address;
 mod arrival;
 mod backoff;

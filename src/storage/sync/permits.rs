@@ -30,7 +30,7 @@ impl Permits {
         // Only a count: nothing else becomes visible with it.
         let (set, fetch) = (Ordering::Relaxed, Ordering::Relaxed);
         let more = |taken: usize| (taken < self.max).then_some(taken + 1);
-        let taken = self.taken.fetch_update(set, fetch, more);
+        let taken = self.taken.try_update(set, fetch, more);
         taken.ok().map(|_| Permit(Arc::clone(&self.taken)))
     }
 }

@@ -146,12 +146,12 @@ pub enum Rest {
 /// which a write may have missed.
 #[must_use]
 pub fn front(block: &[u8]) -> u32 {
-    let mut firsts = [0; BLOCK as usize / SECTOR * SECTOR_FRONT];
-    let sectors = block.chunks_exact(SECTOR);
-    for (first, sector) in firsts.chunks_exact_mut(SECTOR_FRONT).zip(sectors) {
+    let mut firsts = [[0; SECTOR_FRONT]; BLOCK as usize / SECTOR];
+    let (sectors, _) = block.as_chunks::<SECTOR>();
+    for (first, sector) in firsts.iter_mut().zip(sectors) {
         first.copy_from_slice(&sector[..SECTOR_FRONT]);
     }
-    crc32(0, &firsts)
+    crc32(0, firsts.as_flattened())
 }
 
 /// The [`front`] of a block of zeros, and of every segment before it is begun.

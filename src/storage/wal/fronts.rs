@@ -49,7 +49,7 @@ impl Fronts {
     pub fn note(&self, offset: u64, blocks: &[u8]) {
         let first = usize::try_from(offset / BLOCK).unwrap_or(usize::MAX);
         let known = self.fronts.iter().skip(first);
-        for (known, block) in known.zip(blocks.chunks_exact(BLOCK as usize)) {
+        for (known, block) in known.zip(blocks.as_chunks::<{ BLOCK as usize }>().0) {
             known.store(front(block), Ordering::Relaxed);
         }
     }

@@ -46,7 +46,7 @@ impl Planner {
             if let Some(action) = self.towards(model, goal, SETUP_MAX)
                 && coverage.failure_rate(&action) <= self.rng.f64()
             {
-                self.goal = Some(goal).filter(|_| (action.step, action.cluster) != goal);
+                self.goal = ((action.step, action.cluster) != goal).then_some(goal);
                 self.setup_count += 1;
                 return action;
             }

@@ -113,7 +113,7 @@ impl Role {
             .unwrap_or(self.bind_secret_id);
         for name in ["bound_cidr_list", "secret_id_bound_cidrs"] {
             if let Some(blocks) = networks::parse(fields, name)? {
-                self.secret_id_bound_cidrs = Some(blocks).filter(|_| !body[name].is_null());
+                self.secret_id_bound_cidrs = (!body[name].is_null()).then_some(blocks);
             }
         }
         if fields.has("secret_id_num_uses") {

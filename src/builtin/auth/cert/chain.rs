@@ -319,10 +319,8 @@ fn attribute_text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
 }
 
 fn text(value: &Any<'_>) -> Option<String> {
-    let units = value
-        .data
-        .chunks_exact(2)
-        .map(|it| u16::from_be_bytes([it[0], it[1]]));
+    let (pairs, _) = value.data.as_chunks();
+    let units = pairs.iter().copied().map(u16::from_be_bytes);
     match value.tag() {
         Tag::BmpString => String::from_utf16(&Vec::from_iter(units)).ok(),
         Tag::Utf8String

@@ -123,8 +123,8 @@ impl NameKey {
             (latest_version, first.convergent_version, key.len()) == (1, CONVERGENT_VERSION, 32);
         is_known.then(|| Self {
             key: hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(&key),
-            ciphers: Cache::with_weighter(32, 128 << 10, Bytes).into(),
-            encrypted: Cache::with_weighter(1024, 384 << 10, Bytes).into(),
+            ciphers: Cache::with_weighter(128 << 10, Bytes).into(),
+            encrypted: Cache::with_weighter(384 << 10, Bytes).into(),
         })
     }
 

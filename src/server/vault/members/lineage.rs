@@ -93,7 +93,7 @@ pub(super) fn verify<'a>(
         key.verify(&message, signature).ok()
     };
     let mut key = &anchor[..];
-    for link in links.chunks_exact(LINK_BYTES) {
+    for link in links.as_chunks::<LINK_BYTES>().0 {
         let (next, signature) = link.split_at(KEY_BYTES);
         check(key, link_message(cluster, next), signature)?;
         key = next;

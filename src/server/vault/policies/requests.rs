@@ -22,7 +22,7 @@ enum Generation {
 }
 
 const NAME: Name = Name {
-    canonical: |name| Some(name.trim().to_lowercase()).filter(|_| !name.starts_with('/')),
+    canonical: |name| (!name.starts_with('/')).then(|| name.trim().to_lowercase()),
     ignores_case: true,
     reference: |name| {
         let parts: Vec<&str> = name

@@ -118,7 +118,7 @@ impl Session {
         batch.expect(path, Some(stored));
         batch.tentative = self.tentative.as_deref();
         batch.key_usage =
-            Some(&self.unsealed.key_usage).filter(|_| !self.unsealed.dr_role.is_secondary());
+            (!self.unsealed.dr_role.is_secondary()).then_some(&self.unsealed.key_usage);
         batch
     }
 }

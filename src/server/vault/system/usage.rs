@@ -237,7 +237,7 @@ pub(crate) async fn metrics(storage: &Storage, tokens: &Tokens, session: &Sessio
         let gauge = Metric::gauge("holdfast.usage.tokens", about, count as f64);
         metrics.push(gauge.of("mount", &mount).of("role", &role));
     }
-    let scanner = Some(session.cache::<Scanner>()).filter(|_| storage.log().is_ok());
+    let scanner = storage.log().is_ok().then(|| session.cache::<Scanner>());
     let scan = scanner.and_then(|scanner| scanner.without_waiting(&session.reader));
     let mounts = scan.map(|scan| by_mount(&scan, &table)).unwrap_or_default();
     for (mount, size) in largest(mounts, OTHER.to_owned(), Size::add) {

@@ -189,7 +189,7 @@ impl Cursor for TableCursor {
     fn head(&self) -> Option<Head<'_>> {
         self.current().map(|_| Head {
             key: &self.key,
-            value_bytes: Some(self.value_bytes()).filter(|_| !self.is_tombstone),
+            value_bytes: (!self.is_tombstone).then(|| self.value_bytes()),
         })
     }
 

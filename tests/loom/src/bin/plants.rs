@@ -76,8 +76,8 @@ const PLANTS: &[Plant] = &[
         name: "permit counted, then taken",
         model: "permits_are_never_exceeded",
         file: "src/storage/sync/permits.rs",
-        right: "let taken = self.taken.fetch_update(set, fetch, more);",
-        wrong: "let taken = if PLANTED {\n            let taken = more(self.taken.load(set)).ok_or(0);\n            taken.map(|_| self.taken.fetch_add(1, set))\n        } else {\n            self.taken.fetch_update(set, fetch, more)\n        };",
+        right: "let taken = self.taken.try_update(set, fetch, more);",
+        wrong: "let taken = if PLANTED {\n            let taken = more(self.taken.load(set)).ok_or(0);\n            taken.map(|_| self.taken.fetch_add(1, set))\n        } else {\n            self.taken.try_update(set, fetch, more)\n        };",
     },
     Plant {
         name: "permit given back before the answer",

@@ -208,8 +208,7 @@ impl Page {
         loop {
             match reader.read_event().ok()? {
                 Event::Start(tag) => {
-                    let name = tag.local_name();
-                    path.push(String::from_utf8_lossy(name.as_ref()).into_owned());
+                    path.push(tag.local_name().as_ref().to_owned());
                     if DEPTH_MAX < path.len() {
                         return None;
                     }
@@ -217,7 +216,7 @@ impl Page {
                 Event::End(_) => {
                     path.pop();
                 }
-                Event::Text(text) => page.take(&path, &text.decode().ok()?),
+                Event::Text(text) => page.take(&path, &text),
                 Event::Eof => return path.is_empty().then_some(page),
                 _ => {}
             }
