@@ -193,6 +193,8 @@ fn gcs(place: &GoogleGcs, credentials: &Credentials, transport: &Transport) -> O
     let store = builder
         .with_bucket_name(&place.google_gcs_bucket)
         .with_base_url(&base)
+        // Only Google itself has the batch endpoint.
+        .with_disable_bulk_delete(true)
         .with_client_options(options(&base))
         .with_retry(retry::for_object_store())
         .with_http_connector(transport.clone())
