@@ -173,11 +173,10 @@ impl Broker {
     /// Whether at least one device accepted the record.
     pub(crate) async fn log(&self, line: Line, hashed: &mut Hashed) -> bool {
         hashed.0.resize_with(self.devices.len(), Arc::default);
-        let (line, mut writes) = (Arc::new(line), Vec::with_capacity(self.devices.len()));
-        for (device, hashes) in self.devices.values().zip(&hashed.0) {
-            writes.push(device.log(&line, hashes));
-        }
-        let is_logged = join_all(writes).await.iter().any(Result::is_ok);
+        let line = Arc::new(line);
+        let devices = self.devices.values().zip(&hashed.0);
+        let writes = join_all(devices.map(|(device, hashes)| device.log(&line, hashes)));
+        let is_logged = writes.await.iter().any(Result::is_ok);
         self.is_failing
             .store(self.is_enabled() && !is_logged, Ordering::Relaxed);
         is_logged
