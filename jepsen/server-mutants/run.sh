@@ -11,10 +11,10 @@ shift
 mkdir -p $work/tree
 rm -rf $work/tree/{docs,src,jepsen}
 cp -r Cargo.toml Cargo.lock docs src jepsen $work/tree
-if [[ ! -d $work/tree/target && -d target/release/deps ]]; then
+if [[ ! -d $work/tree/target && -d target/release/build ]]; then
     mkdir -p $work/tree/target/release
     tar -c --format=posix -C target/release --exclude='*holdfast*' --exclude='*jepsen*' \
-        .fingerprint build deps | tar -x -C $work/tree/target/release
+        build | tar -x -C $work/tree/target/release
 fi
 
 for name; do

@@ -33,10 +33,10 @@ extract() { # directory [path...]
 # Cargo cannot tell two checkouts apart in one target directory, so the released
 # sources get their own, seeded with the dependencies that are already built.
 scratch_cargo() { # directory argument...
-    if [[ ! -d $scratch/target && -d $target/release/deps ]]; then
+    if [[ ! -d $scratch/target && -d $target/release/build ]]; then
         mkdir -p "$scratch/target/release"
         tar -c --format=posix -C "$target/release" --exclude='*holdfast*' --exclude='*jepsen*' \
-            .fingerprint build deps | tar -x -C "$scratch/target/release"
+            build | tar -x -C "$scratch/target/release"
     fi
     # This tree's profile, so that they are reused. The released server need not be fast.
     sed -n '/^\[profile.release/,/^$/p' Cargo.toml | sed 's/^\[profile.release\]$/&\ndebug = false/' \

@@ -182,11 +182,14 @@ fn claim_folder(seed: u64) -> anyhow::Result<(PathBuf, File)> {
     bail!("{} has no free folder", parent.display())
 }
 
-/// Cargo builds the scheduler as a dependency of this program.
+/// Cargo builds the scheduler as a dependency of this program, in a folder for each configuration.
 fn library() -> anyhow::Result<PathBuf> {
-    let path = std::env::current_exe()?.with_file_name("deps/libscheduler.so");
-    path.canonicalize()
-        .with_context(|| format!("{} is not built", path.display()))
+    let parent = std::env::current_exe()?.with_file_name("build/scheduler");
+    let builds = fs::read_dir(&parent).into_iter().flatten().flatten();
+    let paths = builds.map(|it| it.path().join("out/libscheduler.so"));
+    let dated = paths.filter_map(|it| Some((it.metadata().ok()?.modified().ok()?, it)));
+    let newest = dated.max().map(|(_, path)| path);
+    newest.with_context(|| format!("{} has no libscheduler.so", parent.display()))
 }
 
 /// The number of switches, the hash, and the process and thread that have the turn.
