@@ -29,11 +29,15 @@ pub fn load_tls(directory: &Path) -> anyhow::Result<()> {
     roots.add(CertificateDer::from_pem_file(ca)?)?;
     let chain = vec![CertificateDer::from_pem_file(certificate)?];
     let (roots, key) = (Arc::new(roots), PrivateKeyDer::from_pem_file(key)?);
-    let client = ClientConfig::builder()
-        .with_root_certificates(Arc::clone(&roots))
+    let provider = Arc::new(tokio_rustls::rustls::crypto::aws_lc_rs::default_provider());
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
+    let client = ClientConfig::builder_with_provider(provider.clone())
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
         .with_client_auth_cert(chain.clone(), key.clone_key())?;
-    let mut server = ServerConfig::builder()
-        .with_client_cert_verifier(WebPkiClientVerifier::builder(roots).build()?)
+    let mut server = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_client_cert_verifier(verifier.build()?)
         .with_single_cert(chain, key)?;
     server.send_tls13_tickets = 0;
     TLS.get_or_init(|| (Arc::new(client).into(), Arc::new(server).into()));
