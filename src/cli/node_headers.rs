@@ -12,7 +12,7 @@ const HOSTNAME: HeaderName = HeaderName::from_static("x-vault-hostname");
 /// Those that the configuration asks for.
 pub(super) fn of(config: &Config, node_id: &str) -> HeaderMap {
     let mut headers = HeaderMap::new();
-    let mut add = |name, text: &str| match HeaderValue::from_str(text.trim()) {
+    let mut add = |name, text: &str| match HeaderValue::from_bytes(text.trim().as_bytes()) {
         Ok(value) => drop(headers.insert(name, value)),
         Err(_) => {
             tracing::warn!(%name, "omitting response header: its value contains invalid characters")

@@ -128,7 +128,8 @@ fn response_headers(section: &mut Section<'_>) -> Result<BTreeMap<String, Header
         }
         let headers = by_status.entry(block.label).or_default();
         for entry in block.entries {
-            let value = strings(&entry.node).map(|parts| HeaderValue::try_from(parts.join("; ")));
+            let value = strings(&entry.node).map(|parts| parts.join("; ").into_bytes());
+            let value = value.map(HeaderValue::try_from);
             let (Ok(name), Some(Ok(value))) = (HeaderName::try_from(&entry.key), value) else {
                 let expected = "a valid header name and a list of valid header values";
                 return Err(section.error(entry.line, &entry.key, expected));

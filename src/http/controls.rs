@@ -59,7 +59,7 @@ pub(super) async fn serve(
         reply.headers_mut().entry(name).or_insert(value.into());
     }
     for (name, text) in exchange.backend_headers.get().into_iter().flatten() {
-        if let Ok(value) = HeaderValue::from_str(text) {
+        if let Ok(value) = HeaderValue::from_bytes(text.as_bytes()) {
             reply.headers_mut().append(*name, value);
         }
     }
@@ -115,7 +115,7 @@ async fn cors(
         HeaderValue::from_static(METHODS),
     );
     headers.insert(header::ACCESS_CONTROL_MAX_AGE, 300.into());
-    if let Ok(allowed) = cors.allowed_headers.join(",").parse() {
+    if let Ok(allowed) = cors.allowed_headers.join(",").into_bytes().try_into() {
         headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, allowed);
     }
     let mut preflight = Reply::new(empty());

@@ -88,7 +88,7 @@ pub fn redirect(location: &str, page: bool) -> Reply {
         *reply.status_mut() = StatusCode::TEMPORARY_REDIRECT;
         reply
     };
-    match HeaderValue::from_str(location) {
+    match HeaderValue::from_bytes(location.as_bytes()) {
         Ok(location) => {
             reply.headers_mut().insert(LOCATION, location);
             reply

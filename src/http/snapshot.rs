@@ -161,7 +161,7 @@ fn last_frame(outcome: io::Result<()>, has_trailer: bool) -> Piece {
         Err(error) if !has_trailer => return Err(error.into()),
         Ok(()) if !has_trailer => return Ok(Frame::data(Bytes::new())),
         Ok(()) => HeaderValue::from_static("complete"),
-        Err(error) => HeaderValue::from_str(&format!("failed: {error}"))
+        Err(error) => HeaderValue::try_from(format!("failed: {error}").into_bytes())
             .unwrap_or(HeaderValue::from_static("failed")),
     };
     Ok(Frame::trailers(HeaderMap::from_iter([(STATUS, status)])))

@@ -247,3 +247,14 @@ def test_log_file_rotates_and_core_dumps_are_off(start, tmp_path):
     assert json.loads((tmp_path / "node.log").read_text())["fields"]["message"] == "stopped"
     assert len(list(tmp_path.glob("node-??*.log"))) == 2
     assert (tmp_path / "node-2.log").exists()
+
+
+def test_response_headers_may_hold_any_text(start):
+    node = start()
+    node.kill()
+    headers = 'custom_response_headers { "default" = { "X-Site" = ["Zürich"] } }\ntls_disable'
+    node.config.write_text(node.config.read_text().replace("tls_disable", headers))
+    node.start()
+    assert node.request("GET", "sys/init").headers["X-Site"].encode("latin-1").decode() == "Zürich"
+    with connect(node, "GET /v1//kv/é HTTP/1.1\r\nHost: a\r\n\r\n".encode()) as stream:
+        assert stream.recv(12) == b"HTTP/1.1 307"

@@ -1,12 +1,13 @@
 """Tokens, cubbyholes and wrapped replies through the real `bao` and hvac: on any
 node, and while nodes change their roles."""
 
+import subprocess
 import time
 
 import hvac
 import pytest
 
-from servers import Bao
+from servers import Bao, program_of
 from waiting import await_that
 
 
@@ -140,3 +141,12 @@ def test_token_ends_everywhere_whoever_is_active(fresh_cluster):
 
     await_that("nothing to be left", lambda: len(accessors()) == 2)
     assert not any(is_refused(node, lasting) for node in cluster.nodes)
+
+
+def test_own_command_line_sends_a_token_that_is_not_ascii(bao, cluster):
+    bao.run("token", "create", "-policy=default", "-id=clé")
+    command = [program_of("holdfast"), "token", "lookup", "-header=X-Site=Zürich"]
+    node = cluster.await_active()
+    settings = {"VAULT_ADDR": node.address, "VAULT_TOKEN": "clé", "VAULT_CACERT": node.verify}
+    environment = {name: it for name, it in settings.items() if isinstance(it, str)}
+    assert "clé" in subprocess.check_output(command, env=environment, text=True)

@@ -137,7 +137,8 @@ impl Client<'_> {
             Body::Form(form, _) => (post("application/x-www-form-urlencoded"), form.to_owned()),
         };
         if let Some(token) = self.bearer {
-            request = request.header(AUTHORIZATION, format!("Bearer {}", token.trim()));
+            let bearer = format!("Bearer {}", token.trim());
+            request = request.header(AUTHORIZATION, bearer.into_bytes());
         } else if let Body::Form(_, Some(client)) = body {
             request = request.header(AUTHORIZATION, format!("Basic {}", STANDARD.encode(client)));
         } else if user != ":" {

@@ -107,7 +107,8 @@ impl Client {
     /// Adds a header to every request.
     pub fn add_header(&mut self, name: &str, value: &str) -> anyhow::Result<()> {
         let name = HeaderName::try_from(name).context("-header")?;
-        let value = HeaderValue::try_from(value).with_context(|| format!("header {name}"))?;
+        let value = HeaderValue::from_bytes(value.as_bytes());
+        let value = value.with_context(|| format!("header {name}"))?;
         self.headers.append(name, value);
         Ok(())
     }
@@ -174,7 +175,7 @@ impl Client {
 
     /// A client that also sends a secret in the header `name`.
     pub fn with_secret(&self, name: &'static str, secret: &str) -> anyhow::Result<Self> {
-        let (mut client, mut value) = (self.clone(), HeaderValue::try_from(secret)?);
+        let (mut client, mut value) = (self.clone(), HeaderValue::from_bytes(secret.as_bytes())?);
         value.set_sensitive(true);
         client.headers.insert(name, value);
         Ok(client)
@@ -227,7 +228,7 @@ impl Client {
             .body(body)?;
         request.headers_mut().extend(self.headers.clone());
         if !self.token.is_empty() {
-            let token = HeaderValue::try_from(self.token());
+            let token = HeaderValue::from_bytes(self.token().as_bytes());
             let token = token.context("the token contains invalid characters")?;
             request.headers_mut().insert("x-vault-token", token);
         }

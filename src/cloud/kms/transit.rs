@@ -45,7 +45,8 @@ pub fn open(parameters: &Parameters) -> Result<Box<dyn KeyService>, Error> {
         ("namespace", "x-vault-namespace"),
     ] {
         if let Some(value) = parameters.optional(name) {
-            let mut value = HeaderValue::try_from(value).map_err(|_| format!("invalid {name}"))?;
+            let value = HeaderValue::from_bytes(value.as_bytes());
+            let mut value = value.map_err(|_| format!("invalid {name}"))?;
             value.set_sensitive(true);
             headers.insert(header, value);
         }

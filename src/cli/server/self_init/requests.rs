@@ -130,9 +130,11 @@ fn to_http(request: &Value, root_token: &str) -> anyhow::Result<Request<Body>> {
     }
     builder = builder.header(
         "x-vault-token",
-        request["token"].as_str().unwrap_or(root_token),
+        request["token"].as_str().unwrap_or(root_token).as_bytes(),
     );
-    builder = pairs("headers").fold(builder, |builder, (name, it)| builder.header(name, it));
+    builder = pairs("headers").fold(builder, |builder, (name, it)| {
+        builder.header(name, it.as_bytes())
+    });
     let body = Full::from(body).map_err(Into::into).boxed_unsync();
     (builder.method(method).body(body)).context("the path, the token or a header is invalid")
 }

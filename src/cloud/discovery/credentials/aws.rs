@@ -143,7 +143,9 @@ pub(crate) fn credentials(
         match builder.get_config_value(&Key::ContainerCredentialsFullUri) {
             Some(url) if !has_provider => {
                 let token = environment.get("AWS_CONTAINER_AUTHORIZATION_TOKEN");
-                let token = token.map(HeaderValue::try_from).transpose();
+                let token = token
+                    .map(|it| HeaderValue::from_bytes(it.as_bytes()))
+                    .transpose();
                 let mut token = token.map_err(|_| "invalid AWS_CONTAINER_AUTHORIZATION_TOKEN")?;
                 token.iter_mut().for_each(|token| token.set_sensitive(true));
                 Arc::new(Container {

@@ -154,7 +154,7 @@ impl Identity {
                 let (service, path) = Service::of("the Azure metadata service", url)?;
                 let mut request = Request::get(path).header("metadata", "true");
                 if let Some(secret) = secret {
-                    request = request.header("x-identity-header", secret.as_str());
+                    request = request.header("x-identity-header", secret.as_bytes());
                 }
                 service.json(request, Bytes::new()).await?
             }

@@ -170,7 +170,7 @@ async fn subject_token(source: &Value) -> Result<Zeroizing<String>, FindError> {
             let (service, path) = Service::of("credential_source.url", url)?;
             let mut request = Request::get(path);
             for (name, value) in source["headers"].as_object().into_iter().flatten() {
-                request = request.header(name, value.as_str().unwrap_or_default());
+                request = request.header(name, value.as_str().unwrap_or_default().as_bytes());
             }
             let request = request
                 .body(Bytes::new())
