@@ -47,6 +47,8 @@ pub enum Event<M: StateMachine> {
     RetireLog(LogIndex, RetireReply),
     /// Requests a snapshot, whether or not one is due.
     TakeSnapshot,
+    /// Requests a snapshot, unless one that exists or is being written covers this index.
+    EnsureSnapshot(LogIndex),
     /// The log up to this index exceeds its byte limit, but the disk has space.
     BoundLog(LogIndex),
     /// A handshake has brought a new address or version.

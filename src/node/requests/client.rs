@@ -215,7 +215,7 @@ impl<M: StateMachine> Client<M> {
             }
             // A restart of Raft forgets the request.
             if !std::mem::replace(&mut asked, Arc::downgrade(&running)).ptr_eq(&asked) {
-                running.session.events.send(Event::TakeSnapshot);
+                running.session.events.send(Event::EnsureSnapshot(wanted));
             }
             drop(running);
             sleep(SNAPSHOT_POLL).await;

@@ -37,6 +37,7 @@ pub enum ApplyCommand<M: StateMachine> {
     Read(LogIndex, Vec<ReadReply<M>>),
     Update(Update<M>),
     TakeSnapshot,
+    EnsureSnapshot(LogIndex),
     SnapshotEnded,
     /// The Raft loop has ended.
     Stop,
@@ -139,6 +140,9 @@ impl<M: StateMachine> ApplyThread<M> {
                 self.unblock()?;
             }
             ApplyCommand::TakeSnapshot => self.schedule.is_requested = true,
+            ApplyCommand::EnsureSnapshot(index) => {
+                self.schedule.wanted = self.schedule.wanted.max(Some(index));
+            }
             ApplyCommand::SnapshotEnded => {
                 assert!(self.snapshotter.is_busy);
                 self.snapshotter.is_busy = false;
@@ -288,6 +292,10 @@ impl<M: StateMachine> ApplyThread<M> {
     fn begin_snapshot(&mut self) -> io::Result<()> {
         if self.snapshotter.is_busy || self.is_stopping {
             return Ok(());
+        }
+        // Only now is it known whether the last snapshot became durable.
+        if let Some(wanted) = self.schedule.wanted.take() {
+            self.schedule.is_requested |= self.session.snapshots.newest_index() < wanted;
         }
         let due = self.snapshotter.due.take();
         let view = match self.schedule.is_requested {

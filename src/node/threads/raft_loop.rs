@@ -203,6 +203,7 @@ impl<M: StateMachine> RaftLoop<M> {
             Event::Update(update) => drop(ports.apply.send(ApplyCommand::Update(update))),
             Event::RetireLog(index, to) => drop(ports.wal.send(WalCommand::Retire(index, to))),
             Event::TakeSnapshot => drop(ports.apply.send(ApplyCommand::TakeSnapshot)),
+            Event::EnsureSnapshot(at) => drop(ports.apply.send(ApplyCommand::EnsureSnapshot(at))),
             Event::BoundLog(through) => self.deferred.push(Deferred::BoundLog(through)),
             // The policy may be waiting for that peer's version.
             Event::PeersChanged => (self.next_review, self.publisher.last) = (Millis(0), None),

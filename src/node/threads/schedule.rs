@@ -13,6 +13,8 @@ pub struct Schedule {
     pub index: LogIndex,
     /// A snapshot is requested, whether or not one is due.
     pub is_requested: bool,
+    /// A caller waits for a snapshot that covers this index.
+    pub wanted: Option<LogIndex>,
     /// Entry bytes since the last index at which a full snapshot was due.
     since_full: u64,
     /// The same for incremental ones. Both always count, because replicas switch to those at

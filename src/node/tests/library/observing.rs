@@ -86,3 +86,69 @@ async fn snapshot_on_request_covers_what_is_applied() {
     std::fs::rename(options.directory.join("moved"), &folder).unwrap();
     assert_eq!(node.snapshot().await, Ok(status.applied_index + 1));
 }
+
+/// Notes which states it saves. A save waits while the test holds [`HOLD`].
+#[derive(Default)]
+struct Slow(u64);
+
+static SAVED: std::sync::Mutex<Vec<u64>> = std::sync::Mutex::new(Vec::new());
+static HOLD: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
+impl StateMachine for Slow {
+    type View = u64;
+    type Output = ();
+
+    fn apply(&mut self, _: Command<'_>) -> io::Result<()> {
+        self.0 += 1;
+        Ok(())
+    }
+
+    fn view(&self) -> u64 {
+        self.0
+    }
+
+    fn save(view: &u64, _: &mut SnapshotWriter<'_>) -> io::Result<()> {
+        SAVED.lock().unwrap().push(*view);
+        drop(HOLD.blocking_lock());
+        Ok(())
+    }
+
+    fn load(&mut self, _: &mut SnapshotReader<'_>) -> io::Result<()> {
+        unreachable!("the node never restarts")
+    }
+}
+
+#[tokio::test]
+async fn request_shares_the_snapshot_that_is_being_written() {
+    let site = Site::new(33);
+    let mut options = site.options("a");
+    options.snapshot_entries = 1000;
+    let node = Node::open(options, Slow::default).await.unwrap();
+    node.bootstrap().await.unwrap();
+    // With two files, the node requests none of its own.
+    for _ in 0..2 {
+        node.propose([]).await.unwrap();
+        node.snapshot().await.unwrap();
+    }
+
+    let hold = HOLD.lock().await;
+    node.propose([]).await.unwrap();
+    let saves = || SAVED.lock().unwrap().iter().filter(|it| **it == 3).count();
+    let second = async {
+        eventually(async || (saves() == 1).then_some(())).await;
+        node.snapshot().await
+    };
+    let release = async {
+        eventually(async || (saves() == 1).then_some(())).await;
+        sleep(Duration::from_millis(200)).await;
+        drop(hold);
+    };
+    let (first, second, ()) = tokio::join!(node.snapshot(), second, release);
+    assert_eq!(first.unwrap(), second.unwrap());
+
+    // A second save of that state would begin before this command is applied.
+    sleep(Duration::from_millis(200)).await;
+    node.propose([]).await.unwrap();
+    node.snapshot().await.unwrap();
+    assert_eq!(saves(), 1);
+}

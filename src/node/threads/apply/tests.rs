@@ -64,6 +64,22 @@ fn requested_snapshot_is_taken_although_nothing_changed() {
     assert_eq!(it.turn(ApplyCommand::TakeSnapshot), Some(10));
 }
 
+#[test]
+fn wanted_snapshot_is_taken_only_if_no_file_covers_it() {
+    let mut it = Subject::new();
+    let ensure = |index| ApplyCommand::EnsureSnapshot(LogIndex(index));
+    assert_eq!(it.apply(1..=10), Some(10));
+    assert_eq!(it.turn(ensure(10)), None);
+    assert_eq!(it.turn(ApplyCommand::SnapshotEnded), Some(10), "it failed");
+
+    assert_eq!(it.turn(ensure(10)), None);
+    assert_eq!(it.apply(11..=13), None);
+    write_snapshot(&it.0.session.snapshots, 10, |_| Ok(())).unwrap();
+    assert_eq!(it.turn(ApplyCommand::SnapshotEnded), None);
+    assert_eq!(it.turn(ensure(10)), None);
+    assert_eq!(it.turn(ensure(11)), Some(13));
+}
+
 // The apply thread is behind with the snapshots that have arrived, and an own one is finished.
 #[test]
 fn received_snapshots_stay_until_they_are_loaded() {
