@@ -77,11 +77,25 @@ impl Walk<'_> {
                 .await
                 .map_err(anyhow::Error::downcast::<Violation>)
             {
-                Ok(()) => return Ok(is_refused.then(|| Refused("it was interrupted".into()))),
+                Ok(()) => {
+                    self.forget_unchecked(&commands);
+                    return Ok(is_refused.then(|| Refused("it was interrupted".into())));
+                }
                 Err(violation) => failures.push((describe(history), violation?)),
             }
         }
         self.explain(&before, &commands, &struck.faults, &failures)
+    }
+
+    /// No check reads the setting of emergency unseal, so a history that passes says nothing of it.
+    fn forget_unchecked(&mut self, commands: &[(u32, Action, Outcome)]) {
+        for (_, action, outcome) in commands {
+            let is_certain = commands.len() == 1 && !matches!(outcome, Outcome::Unknown(_));
+            if action.step == Step::ConfigureEmergency && !is_certain {
+                let data = &mut self.operator.model.clusters[action.cluster].stored.data;
+                data.has_emergency_unseal = None;
+            }
+        }
     }
 
     /// Fails with the verdict on clusters that match no history. `failures` says why for each.
