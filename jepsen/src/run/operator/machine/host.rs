@@ -43,6 +43,8 @@ pub struct Host {
     pub is_held_down: Cell<bool>,
     /// A fault may end the present process.
     pub may_exit: Cell<bool>,
+    /// A thread of the present process stalled for so long that a stop of Raft may give up.
+    pub was_stuck: Cell<bool>,
     /// Its files were changed on purpose, or a peer's.
     pub may_diverge: Cell<bool>,
     is_disk_failing: Cell<bool>,
@@ -97,6 +99,7 @@ impl Host {
             settings: RefCell::default(),
             is_held_down: Cell::new(false),
             may_exit: Cell::new(false),
+            was_stuck: Cell::new(false),
             may_diverge: Cell::new(false),
             is_disk_failing: Cell::new(false),
             led_at: Cell::new(None),
@@ -176,7 +179,8 @@ impl Host {
             let detail = format!("{} ({status}): {}", self.name, process.log_tail(2));
             // Another program took the port while the node was down.
             ensure!(!detail.contains("already in use"), Undecided(detail));
-            bail!(Invariant::Recovery.broken("a node exits", detail));
+            let gave_up = self.was_stuck.get() && detail.contains("the node failed to stop");
+            ensure!(gave_up, Invariant::Recovery.broken("a node exits", detail));
         }
         Ok(process.pid().is_some())
     }
@@ -186,6 +190,7 @@ impl Host {
         ensure!(!self.is_held_down.get(), "{} is down", self.name);
         self.volume()?;
         self.may_exit.set(self.is_disk_failing.get());
+        self.was_stuck.set(false);
         self.idle_connections.take();
         let mut process = self.process.borrow_mut();
         process.set_program(&self.programs[usize::from(self.is_old.get())]);

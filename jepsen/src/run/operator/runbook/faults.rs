@@ -18,6 +18,8 @@ use crate::run::request::Request;
 use crate::scheduler::{self, CLI_NODE, Fuse};
 
 const SLOW_DISK: Duration = Duration::from_millis(400);
+/// A node that stops Raft, as for a seal, exits after this time without progress.
+const STUCK: Duration = Duration::from_secs(10);
 const CLOCK_JUMP_SECONDS: i64 = 3600;
 
 /// What has happened of a step's faults.
@@ -75,6 +77,9 @@ impl Operator<'_> {
         } else {
             Duration::ZERO
         };
+        if STUCK <= fuse.stall {
+            victims.iter().for_each(|host| host.was_stuck.set(true));
+        }
         fuse.resets = kind == Kind::Reset;
         drop(fuse);
         if (kind, target) == (Kind::Kill, Target::All) && !victims.is_empty() {
