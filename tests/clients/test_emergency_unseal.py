@@ -119,6 +119,18 @@ def test_it_is_off_by_default_and_needs_recovery_keys(single, fresh_cluster):
     assert "no recovery keys" in refusal(keyless, CONFIG, enabled=True)
 
 
+def test_repeated_move_to_shamir_says_that_it_is_complete(single):
+    post(single, CONFIG, enabled=True)
+    node = restart(single.nodes[0], "")
+    assert submit(node, single.keys, emergency=True, migrate=True).ok
+    await_secret(single)
+    restart(node)
+    repeated = submit(node, single.keys, emergency=True, migrate=True)
+    assert "unseal it without -emergency and -migrate" in repeated.text
+    assert submit(node, single.keys).ok
+    await_secret(single)
+
+
 def test_only_the_current_keys_open_after_rekeys_rotations_and_a_restore(single, fresh_cluster):
     before, retired = replicas.save(single), single.keys
     post(single, CONFIG, enabled=True)

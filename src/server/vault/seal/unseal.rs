@@ -35,6 +35,9 @@ const SHARE_BYTES_MAX: usize = KEY_BYTES + 1;
 const NO_EMERGENCY_UNSEAL: &str = "emergency unseal is not enabled in this node's storage: it \
      must be enabled at sys/config/emergency-unseal while the cluster is unsealed. If this node \
      was down then, open the others and move them to a new seal, and it will follow";
+const NEEDLESS_EMERGENCY_UNSEAL: &str = "this node's storage has a Shamir seal, so unseal it \
+     without -emergency and -migrate. If you were migrating to that seal, the migration is \
+     complete, and your recovery keys are now the unseal keys";
 const OUTDATED_EMERGENCY_UNSEAL: &str = "the recovery keys no longer open this storage, because \
      OpenBao or an older version replaced its root key: unseal it with its seal";
 
@@ -69,7 +72,10 @@ impl Seal {
             let is_outdated = lock(&self.state).absence.seal().is_some();
             let stored = self.backend.local().value(EMERGENCY_KEY).await?;
             if emergency && stored.is_none() && !is_outdated {
-                return bad(NO_EMERGENCY_UNSEAL);
+                return match SealConfig::read(&*self.backend.local()).await? {
+                    Some(config) if !config.is_auto() => bad(NEEDLESS_EMERGENCY_UNSEAL),
+                    _ => bad(NO_EMERGENCY_UNSEAL),
+                };
             }
         }
         let taken = take_share(self, share, request.migrate, emergency).await;
