@@ -53,7 +53,11 @@ impl Operator<'_> {
                     ));
                     for key in self.shares(id) {
                         let body = json!({"key": key, "emergency": true, "migrate": true});
-                        host.send(Request::put("sys/unseal", body)).await?;
+                        let reply = host.send(Request::put("sys/unseal", body)).await?;
+                        if reply.json().to_string().contains("without -emergency") {
+                            let body = json!({"key": key});
+                            host.send(Request::put("sys/unseal", body)).await?;
+                        }
                     }
                 }
             }
