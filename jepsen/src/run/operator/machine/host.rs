@@ -45,6 +45,8 @@ pub struct Host {
     pub may_exit: Cell<bool>,
     /// A thread of the present process stalled for so long that a stop of Raft may give up.
     pub was_stuck: Cell<bool>,
+    /// A fault has slowed a part of the present process, which may therefore still forward reads.
+    pub was_slowed: Cell<bool>,
     /// Its files were changed on purpose, or a peer's.
     pub may_diverge: Cell<bool>,
     is_disk_failing: Cell<bool>,
@@ -100,6 +102,7 @@ impl Host {
             is_held_down: Cell::new(false),
             may_exit: Cell::new(false),
             was_stuck: Cell::new(false),
+            was_slowed: Cell::new(false),
             may_diverge: Cell::new(false),
             is_disk_failing: Cell::new(false),
             led_at: Cell::new(None),
@@ -191,6 +194,7 @@ impl Host {
         self.volume()?;
         self.may_exit.set(self.is_disk_failing.get());
         self.was_stuck.set(false);
+        self.was_slowed.set(false);
         self.idle_connections.take();
         let mut process = self.process.borrow_mut();
         process.set_program(&self.programs[usize::from(self.is_old.get())]);

@@ -139,6 +139,7 @@ impl Operator<'_> {
                 Kind::Kill if begins => self.kill(host),
                 Kind::Term if begins => self.terminate(host),
                 Kind::FailDisk => host.fail_disk(begins),
+                Kind::Stall | Kind::SlowDisk => host.was_slowed.set(true),
                 _ => {}
             }
         }
