@@ -334,12 +334,17 @@ dr-bench: server harness
 operator: server harness
 	$(JEPSEN) run --workload operator --seed $(SEED) --time-limit $(or $(OPERATOR_SECONDS),3600) $(OPERATOR)
 
-## Real servers in virtual time: REPLAY_SEEDS random plans, some with release 0.3.0, and then the
-## sweep of every command that changes keys, seals or membership. REPLAY passes options.
-.PHONY: replay replay-ha-only replay-sweep replay-short
-replay: server harness
-	tests/compat/run.sh replay
+## Real servers in virtual time: the stored plans, and REPLAY_SEEDS random ones, some with release
+## 0.3.0. The sweep interrupts every command that changes keys, seals or membership. REPLAY passes
+## options.
+.PHONY: replay replay-plans replay-seeds replay-ha-only replay-sweep replay-short
+replay: replay-plans replay-seeds
+
+replay-plans: server harness
 	$(JEPSEN) replay --seeds 0..5 jepsen/plans/*.plan jepsen/plans/*/*.plan
+
+replay-seeds: server harness
+	tests/compat/run.sh replay
 	$(JEPSEN) replay --seeds $(or $(REPLAY_SEEDS),0..5000) --keep-going \
 	    --old-server target/compat/holdfast-0.3.0 $(REPLAY)
 

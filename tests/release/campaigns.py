@@ -51,12 +51,20 @@ SIMULATOR = harness("sim.rs", "simulation/")
 MODEL, MUTANTS = harness("model.rs"), harness("mutants/")
 OPERATOR, SELF_INIT = harness("run/operator/"), harness("run/self_init/")
 REPLAY = ("jepsen/scheduler/", "jepsen/plans/")
+# All seeds take up to two hours, so each part of this size has a result of its own.
+REPLAY_PART = 1000
 PROCESSES = harness("run/", "scenario", "report/", "store/", "client.rs", "process.rs")
 
 
 def on_processes(name: str, uses: tuple[str, ...] = (), omits: tuple[str, ...] = ()) -> Campaign:
     unused = BENCHMARKS + SIMULATOR + MODEL + MUTANTS + omits
     return Campaign(name, ("holdfast", "jepsen"), HARNESS + uses, unused)
+
+
+def replay_seeds(first: int) -> Campaign:
+    seeds = f"{first}..{first + REPLAY_PART}"
+    campaign = on_processes(f"replay-{first}", (*REPLAY, "tests/compat/run.sh"), SELF_INIT)
+    return dataclasses.replace(campaign, make=f"replay-seeds REPLAY_SEEDS={seeds}")
 
 
 def fuzzing(name: str, crates: tuple[str, ...]) -> Campaign:
@@ -126,9 +134,10 @@ CAMPAIGNS = (
     Campaign("differential", uses=clients()),
     Campaign("openapi", uses=clients()),
     on_processes("server-mutants", ("jepsen/server-mutants/", *REPLAY)),
+    on_processes("replay-plans", REPLAY, SELF_INIT),
     on_processes("replay-ha-only", REPLAY, SELF_INIT),
     on_processes("replay-sweep", REPLAY, SELF_INIT),
-    on_processes("replay", (*REPLAY, "tests/compat/run.sh"), SELF_INIT),
+    *map(replay_seeds, range(0, 5000, REPLAY_PART)),
     fuzzing("fuzz-storage", ("holdfast-storage",)),
     on_processes("operator", omits=SELF_INIT + harness("run/operator/replay/")),
     fuzzing("fuzz-server", ("holdfast",)),

@@ -10,7 +10,7 @@ from campaigns import CAMPAIGNS, Campaign, Tree
 
 REPOSITORY = pathlib.Path(__file__).resolve().parents[2]
 ALL = {it.name for it in CAMPAIGNS}
-REPLAYS = {"replay", "replay-ha-only", "replay-sweep", "server-mutants"}
+REPLAYS = {it for it in ALL if it.startswith("replay-")} | {"server-mutants"}
 WITHOUT_SERVER = {"model", "sim", "mutants", "fuzz-storage", "library", "library-long"}
 
 
