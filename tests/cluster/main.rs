@@ -18,6 +18,7 @@ mod membership;
 mod reads_and_writes;
 
 mod room;
+mod short_disk_races;
 
 mod snapshots;
 

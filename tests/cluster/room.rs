@@ -162,7 +162,7 @@ async fn crowd(cluster: &Cluster, members: &[usize], snapshots: usize) {
 
 const SMALL_SEGMENT_BYTES: u64 = 256 << 10;
 
-fn small_segments(snapshot_entries: u64) -> Shape {
+pub fn small_segments(snapshot_entries: u64) -> Shape {
     Shape {
         segment_bytes: SMALL_SEGMENT_BYTES,
         snapshot_entries,
@@ -343,7 +343,7 @@ async fn await_reserves(disk: &MemoryDisk) {
     .await;
 }
 
-fn leave_free(disk: &MemoryDisk, bytes: u64) {
+pub fn leave_free(disk: &MemoryDisk, bytes: u64) {
     disk.set_capacity(u64::MAX);
     disk.set_capacity(u64::MAX - disk.free_bytes("/".as_ref()).expect("measures") + bytes);
 }

@@ -33,6 +33,8 @@ pub struct Compaction<'a, M: StateMachine> {
     next_deletion: Instant,
     /// The time of the last empty entry, the applied index then, and the pause after it.
     advanced: Option<(Instant, LogIndex, Duration)>,
+    /// The last measurement found dead records or full segments.
+    had_garbage: bool,
 }
 
 impl<'a, M: StateMachine> Compaction<'a, M> {
@@ -45,6 +47,7 @@ impl<'a, M: StateMachine> Compaction<'a, M> {
             next_snapshot: Instant::now(),
             next_deletion: Instant::now(),
             advanced: None,
+            had_garbage: it.space.is_reclaiming(),
         }
     }
 
@@ -89,16 +92,19 @@ impl<'a, M: StateMachine> Compaction<'a, M> {
     }
 
     /// Returns whether the disk lacks the space for the next snapshot.
-    pub fn measure(&self, state: &Footprint) -> bool {
+    pub fn measure(&mut self, state: &Footprint) -> bool {
         let (directory, log) = (&self.session.directory, &self.session.log);
-        let (space, free) = (&directory.space, directory.free_bytes().unwrap_or(0));
+        // In this order, a table that is removed meanwhile still counts.
         let allotted = self.session.snapshots.files.allotted_bytes();
+        let (space, free) = (&directory.space, directory.free_bytes().unwrap_or(0));
         // Compacting the log usually frees two segments.
         let available = free.saturating_add(allotted + 2 * space.segment_bytes);
-        let is_reclaiming = state.usage.is_some_and(|it| {
-            let has_garbage = it.live_bytes / 32 < it.dead_bytes || log.last_beyond(0).is_some();
-            it.fits(available) && has_garbage
-        });
+        let has_garbage = (state.usage)
+            .is_some_and(|it| it.live_bytes / 32 < it.dead_bytes || log.last_beyond(0).is_some());
+        // Freed space may show only in the next measurement, so writes wait until then.
+        let had_garbage = std::mem::replace(&mut self.had_garbage, has_garbage);
+        let is_reclaiming =
+            (has_garbage || had_garbage) && state.usage.is_some_and(|it| it.fits(available));
         space.set_reclaiming(is_reclaiming, 0 < allotted);
         // Refuse writes while the next checkpoint, and a merge of all tables after it, still fit.
         let merge = (state.usage).map(|it| it.merge_bytes() + state.unsaved_bytes.unwrap_or(0));

@@ -28,7 +28,7 @@ const HEALER_PAUSE: Duration = Duration::from_millis(50);
 pub fn measure<M: StateMachine>(session: &Session<M>, extension: &dyn Extension<M>) {
     // A new cluster must be able to store its first keys.
     if LogIndex(1) < session.log.bounds().1 {
-        let compaction = Compaction::new(session, extension);
+        let mut compaction = Compaction::new(session, extension);
         compaction.measure(&compaction.footprint().1);
     }
 }

@@ -85,10 +85,10 @@ impl Writer {
 
     /// Slows writes to the speed of checkpoints, so that memory stays bounded. They also wait while
     /// `needs_space` holds. If checkpoints are stuck or fail, this returns `Busy`.
-    pub async fn throttle(&self, needs_space: impl Fn() -> bool) -> Result<()> {
+    pub async fn throttle(&self, mut needs_space: impl FnMut() -> bool) -> Result<()> {
         let (mut pauses, mut begun) = (0..BACKLOG_PAUSES_MAX, None);
         let has_backlog = || (self.store.tables).has_backlog(&self.view(), UNSAVED_BYTES_MAX);
-        while (has_backlog() || needs_space()) && pauses.next().is_some() {
+        while (needs_space() || has_backlog()) && pauses.next().is_some() {
             let condition = self.store.monitor.health.condition();
             if condition.stuck_for(Part::Snapshots).is_some() && has_backlog() {
                 match self.node.client.leading() {
@@ -131,18 +131,28 @@ impl Writer {
         change: Transaction,
         begun: Instant,
     ) -> Result<Outcome> {
+        // This may wait for the disk, so it must not come between the decision and the charge.
+        check_writable(&change, self.view()).await?;
         let (space, grows) = (self.space(), || takes_room(&change, &self.view()));
         let may_overdraw = || {
             space.allows_overdraft()
                 && OVERDRAFT_WAIT <= begun.elapsed()
                 && self.check_voters(Some(true)).is_ok()
         };
-        let will_fit = || space.is_reclaiming() && self.check_space().is_err() && !may_overdraw();
-        (self.throttle(|| (space.is_spent() || will_fit()) && grows())).await?;
-        check_writable(&change, self.view()).await?;
-        let is_short = match self.check_space() {
+        // The check that ends the wait also decides. A later one could find the disk short again,
+        // and refuse a write that has not waited for compaction.
+        let (mut room, mut overdraws) = (Ok(()), false);
+        let needs_space = || {
+            let is_spent = space.is_spent();
+            room = self.check_space();
+            overdraws = room.is_err() && may_overdraw();
+            let will_fit = room.is_err() && !overdraws && space.is_reclaiming();
+            (is_spent || will_fit) && grows()
+        };
+        self.throttle(needs_space).await?;
+        let is_short = match room {
             Err(_) if !grows() => true,
-            Err(error) if !may_overdraw() => {
+            Err(error) if !overdraws => {
                 space.note_refusal();
                 return Err(error);
             }
