@@ -244,6 +244,23 @@ async fn write_does_not_wait_for_the_space_of_its_own_view() {
     }
 }
 
+/// The log pads each write, so small ones took far more space than they were charged for.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn burst_of_small_writes_leaves_some_of_the_margin() {
+    let cluster = Cluster::of(1, small_segments(50)).await;
+    let (node, disk) = (cluster.members[0].node(), disk_of(&cluster, 0));
+    await_reserves(disk).await;
+    leave_free(disk, 3 * SMALL_SEGMENT_BYTES);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let mut written = 0;
+    while written < 300 && put(node, "key", "x").await.is_ok() {
+        written += 1;
+        let free = disk.free_bytes("/".as_ref()).expect("measures");
+        assert!(0 < free, "write {written} filled the disk");
+    }
+    assert!(0 < written, "the disk was short from the start");
+}
+
 fn expecting(key: &str, value: &str) -> Precondition {
     Precondition {
         key: key.into(),

@@ -29,6 +29,8 @@ const BACKLOG_PAUSES_MAX: usize = 500;
 const OVERDRAFT_WAIT: Duration = Duration::from_secs(1);
 /// The WAL pads every write to this size, so smaller preconditions cost nothing.
 const BLOCK_BYTES: usize = 4096;
+/// Padding, and the batch that marks a write as durable.
+const LOG_OVERHEAD_BYTES: usize = 2 * BLOCK_BYTES;
 /// Attempts to find the log idle before the preconditions are logged after all.
 const ATTEMPTS: usize = 4;
 const CLEANUP_PAUSE: Duration = Duration::from_millis(25);
@@ -159,7 +161,7 @@ impl Writer {
             _ => false,
         };
         // In the log, and in a table.
-        space.charge(2 * written_bytes(&change));
+        space.charge(2 * written_bytes(&change) + LOG_OVERHEAD_BYTES);
         let _reservation = self.quota.reserve(&change, || self.view())?;
         self.propose_admitted(term, change, is_short).await
     }
@@ -229,9 +231,8 @@ impl Writer {
 
     /// On a nearly full disk, clean-up waits whenever compaction needs the remaining space.
     async fn await_allowance(&self, transaction: &Transaction) -> Result<()> {
-        // Padding, and the batch that marks the write as durable.
-        let (bytes, begun) = (written_bytes(transaction) + 2 * BLOCK_BYTES, Instant::now());
-        let space = self.space();
+        let bytes = written_bytes(transaction) + LOG_OVERHEAD_BYTES;
+        let (space, begun) = (self.space(), Instant::now());
         loop {
             if self.store.monitor.log_lacks_space() {
                 if STALL_WAIT < begun.elapsed() {
