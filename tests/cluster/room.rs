@@ -224,16 +224,18 @@ async fn overwrites_on_a_tight_disk_wait_for_merges() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn write_does_not_wait_for_the_space_of_its_own_view() {
     let shape = Shape {
-        has_tables: true,
+        // As on a server, a segment is longer than the 1 MiB that a checkpoint must leave free.
+        // Otherwise the log cannot be compacted once a new segment has taken half of the margin.
+        segment_bytes: 2 << 20,
         ..small_segments(10)
     };
-    let (cluster, value) = (Cluster::of(1, shape).await, "x".repeat(10_000));
+    let (cluster, value) = (Cluster::of(1, shape).await, "x".repeat(40_000));
     let node = cluster.members[0].node();
     for number in 0..300 {
         cluster.write(&format!("key-{number}"), &value).await;
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
-    leave_free(disk_of(&cluster, 0), 5_000_000);
+    leave_free(disk_of(&cluster, 0), 22_000_000);
     tokio::time::sleep(Duration::from_secs(1)).await;
     let mut view = Some(node.local());
     for number in 0..600 {
