@@ -12,11 +12,12 @@ use anyhow::Context;
 use super::patch::Patch;
 
 /// What Cargo needs to test the crates under `src` and the simulation.
-const SOURCES: [&str; 7] = [
+const SOURCES: [&str; 8] = [
     "Cargo.toml",
     "Cargo.lock",
     "src",
     "jepsen/Cargo.toml",
+    "jepsen/plans/sweep.txt",
     "jepsen/scheduler",
     "jepsen/src",
     "jepsen/tests",
@@ -173,6 +174,24 @@ fn remove_others(root: &Path, folder: &Path, wanted: &Files) -> anyhow::Result<(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// CI plants no mutant that builds the harness, so it would not notice a missing file.
+    #[test]
+    fn copy_has_the_files_that_the_harness_includes() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let tree = Tree::prepare(&super::super::repository(), folder.path()).expect("copies");
+        let mut count = 0;
+        for (path, bytes) in files_under(&tree.root, Path::new("jepsen/src")).expect("reads") {
+            let text = String::from_utf8_lossy(&bytes);
+            for rest in text.split("include_str!(\"").skip(1) {
+                let name = rest.split('"').next().expect("a name");
+                let included = tree.root.join(path.with_file_name(name));
+                assert!(included.is_file(), "{} needs {name}", path.display());
+                count += 1;
+            }
+        }
+        assert!(0 < count);
+    }
 
     #[test]
     fn properties_are_told_from_other_tests() {
