@@ -16,14 +16,18 @@ directory=$PWD/target/optimized/$architecture
 built=$directory/$triple/release/holdfast
 conda_rust=$(sed -En 's/^rust-version = "(.*)"/\1/p' Cargo.toml)
 
-# Puts the programs of some conda-forge packages on PATH. ADVICE is the other way to get them.
-from_conda() { # folder advice package...
-    local prefix=$PWD/target/tools/$1
+# Adds a part of the toolchain with rustup. Without rustup, it puts the programs of some
+# conda-forge packages on PATH.
+add_part() { # rustup-subcommand part folder package...
+    local prefix=$PWD/target/tools/$3
+    if command -v rustup > /dev/null && rustup "$1" add "$2"; then
+        return
+    fi
     if [[ ! -f $prefix/installed ]]; then
-        need micromamba "install it, or run '$2'"
+        need micromamba "install it, or run 'rustup $1 add $2'"
         rm -rf "$prefix"
-        micromamba create --quiet --yes --prefix "$prefix" --override-channels \
-            --channel conda-forge "${@:3}"
+        micromamba create --yes --prefix "$prefix" --override-channels \
+            --channel conda-forge "${@:4}"
         touch "$prefix/installed"
     fi
     PATH=$prefix/bin:$PATH
@@ -41,7 +45,7 @@ build() { # rustc-flag
 
 cross_build() {
     if [[ ! -d $(rustc --print target-libdir --target "$triple") ]]; then
-        from_conda "rust-$conda_rust-$architecture" "rustup target add $triple" \
+        add_part target "$triple" "rust-$conda_rust-$architecture" \
             "rust=$conda_rust" "rust-std-$triple=$conda_rust"
     fi
     build "-Clinker=${tool_prefix}gcc"
@@ -53,7 +57,7 @@ guided_build() { # training-command...
     llvm=$(rustc --version --verbose | sed -En 's/^LLVM version: ([0-9]+).*/\1/p')
     PATH=$(rustc --print target-libdir)/../bin:$PATH
     [[ $(llvm-profdata --version 2> /dev/null) == *"version $llvm."* ]] ||
-        from_conda "llvm-$llvm" "rustup component add llvm-tools" "llvm-tools=$llvm"
+        add_part component llvm-tools "llvm-$llvm" "llvm-tools=$llvm"
 
     build "-Cprofile-generate=$counts"
     rm -rf "$counts" "$directory"/*.profdata
