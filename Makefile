@@ -317,7 +317,7 @@ dr-runbook: server $(VENV)/installed $(TOOLS)/vault/bin/vault
 
 ## Import from a real Vault, the way back to it, and its file storage. Needs micromamba.
 .PHONY: vault
-vault: server $(VENV)/installed $(TOOLS)/vault/bin/vault
+vault: server tools $(TOOLS)/vault/bin/vault
 	IMPORT_SOURCE=vault PATH=$(CURDIR)/$(TOOLS)/vault/bin:$$PATH \
 	    $(PYTEST) $(patsubst %,tests/clients/test_%.py,import real_vault moved_engines moved_ssh moved_acme)
 
