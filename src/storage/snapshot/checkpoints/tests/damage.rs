@@ -80,6 +80,22 @@ fn only_the_lost_value_is_taken_back() {
     assert!(node.merge_all().is_err() && node.lost() == lost);
 }
 
+/// This merge leaves the oldest table out, so the state's digest cannot show what it dropped.
+#[test]
+fn merge_of_newer_tables_stops_at_a_lost_value() {
+    let mut node = filled(2000, 1000);
+    let oldest = node.tables().remove(0);
+    node.apply(&fill(2000..2100, 1000));
+    node.checkpoint();
+    let newer = node.tables().into_iter().find(|it| *it != oldest).unwrap();
+    node.corrupt(&newer, 0..16);
+    let lost = node.lost();
+    assert!(!lost.is_empty());
+    node.checkpoints.note_healed(Vec::new());
+    node.checkpoint();
+    assert!(node.merge_all().is_err() && node.lost() == lost);
+}
+
 #[test]
 fn lost_keys_can_be_tested_overwritten_and_deleted() {
     let mut node = filled(100, 1000);
