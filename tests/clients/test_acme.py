@@ -593,6 +593,16 @@ def test_environment_variable_requires_binding_keys(fresh_cluster, site):
     assert Account(pki).register(pki.binding()).try_to_order(WWW).ok
 
 
+def test_validation_ends_although_its_mount_is_tuned(pki, site):
+    account = Account(pki).register()
+    site.responsive.clear()
+    order = account.accept(account.order(WWW))
+    await_that("the validation", lambda: site.fetches)
+    post(pki.cluster, f"sys/mounts/{pki.path}/tune", description="tuned")
+    site.responsive.set()
+    account.await_status(order["url"], "ready")
+
+
 @pytest.mark.beyond_openbao("has no drill mode")
 def test_drill_validates_nothing_until_it_ends(fresh_cluster, site):
     original, copy = one_node(fresh_cluster), one_node(fresh_cluster)

@@ -26,8 +26,23 @@ pub(crate) struct Scheduler {
 /// A mount's UUID, and a position in its backend's list of periodic work.
 type WorkId = (String, usize);
 
-/// The last round of each work, and when it began.
-type Rounds = HashMap<WorkId, (AbortOnDropHandle<()>, Instant)>;
+/// The last round of each work.
+type Rounds = HashMap<WorkId, Round>;
+
+/// Dropping it ends its task.
+struct Round {
+    task: AbortOnDropHandle<()>,
+    begun: Instant,
+    /// Each write of the round requires that the mount is still stored like this.
+    mount: Arc<StoredMount>,
+}
+
+impl Round {
+    /// Once a mount is tuned, moved or converted, every write of an earlier round conflicts.
+    fn can_write_to(&self, mount: &StoredMount) -> bool {
+        self.mount.storage_path == mount.storage_path && self.mount.stored == mount.stored
+    }
+}
 
 fn work_of(mount: &StoredMount) -> impl Iterator<Item = (WorkId, &'static Periodic)> {
     let all = mount.entry.backend().map_or(&[][..], |it| it.periodic());
@@ -63,9 +78,12 @@ impl Scheduler {
         let mut before = std::mem::take(rounds);
         for mount in table.all().filter(|mount| !mount.entry.is_tainted()) {
             for (id, work) in work_of(mount) {
-                let last = before.remove(&id).filter(|(round, begun)| {
-                    !round.is_finished()
-                        || (!lock(&self.wanted).remove(&id) && begun.elapsed() < work.interval)
+                let last = before.remove(&id).filter(|round| {
+                    if round.task.is_finished() {
+                        !lock(&self.wanted).remove(&id) && round.begun.elapsed() < work.interval
+                    } else {
+                        round.can_write_to(mount)
+                    }
                 });
                 rounds.insert(id, last.unwrap_or_else(|| self.begin(mount, work)));
             }
@@ -73,15 +91,19 @@ impl Scheduler {
         Ok(())
     }
 
-    fn begin(&self, mount: &Arc<StoredMount>, work: &Periodic) -> (AbortOnDropHandle<()>, Instant) {
+    fn begin(&self, mount: &Arc<StoredMount>, work: &Periodic) -> Round {
         let (storage, turn) = (Arc::clone(&self.storage), Arc::clone(&self.turn));
-        let (mount, first) = (Arc::clone(mount), (work.start)());
-        let round = tokio::spawn(async move {
-            if let Err(error) = Steps::new(&storage, &mount).in_turn(&turn).run(first).await {
-                let mount = mount.entry.api_path();
+        let (own, first) = (Arc::clone(mount), (work.start)());
+        let task = tokio::spawn(async move {
+            if let Err(error) = Steps::new(&storage, &own).in_turn(&turn).run(first).await {
+                let mount = own.entry.api_path();
                 tracing::warn!(mount, %error, "the periodic work of a mount failed; will retry");
             }
         });
-        (AbortOnDropHandle::new(round), Instant::now())
+        Round {
+            task: AbortOnDropHandle::new(task),
+            begun: Instant::now(),
+            mount: Arc::clone(mount),
+        }
     }
 }
