@@ -9,6 +9,7 @@ import pathlib
 import re
 import resource
 import threading
+import time
 
 from logins import encode
 
@@ -105,6 +106,8 @@ class Memory:
         self.process = pathlib.Path(f"/proc/{node.process.pid}")
         limit = self.field("VmData") + cap
         resource.prlimit(node.process.pid, resource.RLIMIT_DATA, (limit, limit))
+        # The server returns free pages once a second. Those of the set-up would hide growth.
+        time.sleep(2)
         self.baseline = self.field("VmRSS")
         self.reset_peak()
 
