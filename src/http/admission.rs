@@ -139,7 +139,7 @@ impl<'a> Admission<'a> {
                 (&memory.anonymous, &mut arriving)
             };
             pool.lend(loan, data.len()).await;
-            bytes.extend_from_slice(&std::mem::take(&mut data));
+            append(&mut bytes, &std::mem::take(&mut data), declared);
             let asked = Instant::now();
             let received = tokio::select! {
                 biased;
@@ -262,6 +262,16 @@ impl<'a> Admission<'a> {
     }
 }
 
+/// Grows `bytes` geometrically, but not past the `declared` length, because nothing is charged
+/// for spare capacity.
+fn append(bytes: &mut Vec<u8>, data: &[u8], declared: usize) {
+    let length = bytes.len() + data.len();
+    if bytes.capacity() < length && length <= declared {
+        bytes.reserve_exact(declared.min(2 * length) - bytes.len());
+    }
+    bytes.extend_from_slice(data);
+}
+
 async fn next(body: &mut Body) -> Refusable<Option<Bytes>> {
     match body.frame().await.transpose() {
         Ok(frame) => Ok(frame.map(|frame| frame.into_data().unwrap_or_default())),
@@ -303,6 +313,16 @@ pub(super) async fn check_token(router: &Router, headers: &HeaderMap, arrival: &
 mod tests {
     use crate::http::fake::{FakeVault, Role, ask};
     use crate::http::tests::standby;
+
+    #[test]
+    fn body_takes_no_more_than_its_declared_length_or_twice_what_arrived() {
+        let mut bytes = Vec::new();
+        for _ in 0..65 {
+            super::append(&mut bytes, &[7; 1000], 65_000);
+            assert!(bytes.capacity() <= 2 * bytes.len());
+        }
+        assert_eq!((bytes.len(), bytes.capacity()), (65_000, 65_000));
+    }
 
     #[tokio::test]
     async fn standby_that_cannot_read_tokens_asks_the_active_node() {

@@ -124,13 +124,14 @@ impl<S> Impatient<S> {
 }
 
 /// hyper doubles a connection's buffer whenever a read fills it, up to 400 KiB that no budget
-/// counts. Shorter reads stop that at 64 KiB, and still let a longer head through.
+/// counts. It also allocates another buffer while the body's reader still holds a chunk. Shorter
+/// reads keep each buffer at 16 KiB, and still let a longer head through.
 fn read_some(
     stream: &mut (impl AsyncRead + Unpin),
     context: &mut Context<'_>,
     buffer: &mut ReadBuf<'_>,
 ) -> Poll<io::Result<()>> {
-    const BYTES_MAX: usize = 60 << 10;
+    const BYTES_MAX: usize = 15 << 10;
     if buffer.remaining() <= BYTES_MAX {
         return Pin::new(stream).poll_read(context, buffer);
     }
