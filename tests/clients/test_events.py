@@ -26,10 +26,15 @@ pytestmark = pytest.mark.beyond_openbao("has no events")
 
 def websocket(session, target):
     node = session.node
+    context = node.tls and ssl.create_default_context(cafile=node.verify)
+    if context:
+        # This client reads and writes its socket in two threads. With TLS 1.3, about one
+        # handshake in 500 then hangs, also against websockets' own server.
+        context.maximum_version = ssl.TLSVersion.TLSv1_2
     return connect(
         f"ws{node.address.removeprefix('http')}/v1/{SUBSCRIBE}{target}",
         additional_headers={"X-Vault-Token": session.token},
-        ssl=node.tls and ssl.create_default_context(cafile=node.verify),
+        ssl=context,
         proxy=None,
     )
 
