@@ -4,7 +4,11 @@ use std::cell::Cell;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
+
+/// How far `jump-clock` sets a clock ahead.
+/// Longer than a CRL lives, and than a certificate with its safety buffer.
+pub const CLOCK_JUMP: Duration = Duration::from_hours(7 * 24);
 
 /// A link to a folder, which stands in for a mount point.
 pub struct Destination {
@@ -25,6 +29,14 @@ impl File {
             .unwrap_or_default()
             .to_string_lossy()
             .into_owned()
+    }
+}
+
+/// In virtual time, a file has the date of its writer's clock, which may have jumped.
+fn without_jump(modified: SystemTime) -> SystemTime {
+    match SystemTime::now() + CLOCK_JUMP / 2 < modified {
+        true => modified - CLOCK_JUMP,
+        false => modified,
     }
 }
 
@@ -57,7 +69,7 @@ impl Destination {
                     {
                         let bytes = metadata.len();
                         files.extend(metadata.modified().map(|written| File {
-                            written,
+                            written: without_jump(written),
                             path,
                             bytes,
                         }));

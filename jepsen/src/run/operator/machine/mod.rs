@@ -20,7 +20,7 @@ use super::step::{CLUSTERS, NODES};
 use crate::directory::Directory;
 use crate::loop_disk::run;
 use crate::run::testbed::{Database, clock};
-pub use destination::{Destination, File};
+pub use destination::{CLOCK_JUMP, Destination, File};
 pub use host::{HUNG_UP, Host};
 pub use key_service::KeyService;
 use volume::Volume;

@@ -8,13 +8,12 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use super::{ARCHIVE, Operator};
+use crate::run::operator::machine::CLOCK_JUMP;
 use crate::run::operator::model::State;
 use crate::run::operator::moment;
 use crate::run::operator::step::Action;
 use crate::run::operator::violation::{Invariant, Refused};
 
-/// Longer than a CRL lives, and than a certificate with its safety buffer.
-const JUMP_SECONDS: i64 = 7 * 24 * 3600;
 /// Longer than the time between two batches.
 const UNMOUNT: Duration = Duration::from_secs(3);
 const ARCHIVED: [&str; 3] = [".snap", ".base", ".batch"];
@@ -39,7 +38,7 @@ impl Operator<'_> {
         let end = sleep(Duration::from_secs(
             action.words[0].trim_end_matches('s').parse()?,
         ));
-        shift(JUMP_SECONDS)?;
+        shift(CLOCK_JUMP.as_secs().cast_signed())?;
         if action.has("busy") && cluster.serves_clients() && !cluster.is_disk_full {
             let body = json!({"tidy_cert_store": true, "tidy_revoked_certs": true});
             // The checks judge the effects, whatever the responses are.
