@@ -519,7 +519,8 @@ def test_stream_that_fails_to_open_keeps_its_folder(single, bucket):
     post(single, CONFIG, interval="1h", continuous=True, **bucket.place)
     batches = lambda: [it for it in bucket.asked if it.method == "PUT" and ".batch" in it.path]
     await_that("three attempts", lambda: 3 <= len(batches()))
-    bucket.intercept = lambda _: None
+    # Deletes stay refused: an attempt that manages to remove its files is free to use a new folder.
+    bucket.intercept = lambda it: is_delete(it) and DENIED
     await_that("the stream", lambda: status(single)["stream"])
     assert len(folders(bucket)) == 1
 
