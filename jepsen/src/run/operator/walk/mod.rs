@@ -23,6 +23,9 @@ use crate::scheduler;
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 /// A leader starts the lineage of a restored state that has none within this time.
 const LINEAGE_START: Duration = Duration::from_secs(1);
+/// The active node stores the drill mode of its stanza within this time. No request shows whether
+/// it has done so, because the stanza alone gives the same responses.
+const DRILL_STORED_WITHIN: Duration = Duration::from_secs(2);
 
 /// Steps that may discard a write that their cluster acknowledges meanwhile.
 const DISCARDING: [Step; 8] = [
@@ -108,6 +111,10 @@ impl<'a> Walk<'a> {
             tokio::time::sleep(LINEAGE_START).await;
         }
         checks::check_outside(&mut self.operator, &mut self.backups).await?;
+        if action.step == Step::CopyVolumes && action.has("drill") {
+            // The model expects the mode to outlast the stanza's setting from the next step on.
+            tokio::time::sleep(DRILL_STORED_WITHIN).await;
+        }
         for at in (0..CLUSTERS.len()).filter(|&at| self.operator.checks_mounts_and_events(at)) {
             self.cursors.check(&self.operator, at).await?;
         }
