@@ -148,6 +148,7 @@ SIZES = """SEEDS SEED MODEL_SECONDS JEPSEN_SECONDS FUZZ_SECONDS FUZZ_TARGETS FUZ
     OPERATOR_SECONDS DIFFERENTIAL_SEEDS FLOOD_SECONDS OPENAPI_EXAMPLES MUTANTS OPERATOR DR BINARY
     TESTS OLD_SERVER MAKEFLAGS MAKELEVEL HOLDFAST_PROGRAM HOLDFAST_SERVER HOLDFAST_RELEASED
     PYTEST_ADDOPTS REPLAY REPLAY_SEEDS ARCHITECTURES"""
+CORPUS = "fuzz/corpus/"
 TEST_FILE = re.compile(r"/(tests|testdata|examples|proptest-regressions)/|[/_]tests\.rs$")
 
 
@@ -209,10 +210,16 @@ class Tree:
         named = re.findall(r"tests/[\w/]+\.py", self.commands(campaign))
         used = {it for it in self.paths if it.startswith((*campaign.uses, *named))}
         used = {it for it in used if not it.startswith(campaign.omits)}
+        corpora = tuple(f"{it}/" for it in re.findall(rf"{CORPUS}\w+", self.commands(campaign)))
+        used = {it for it in used if not it.startswith(CORPUS) or it.startswith(corpora)}
         # Only a campaign that names a page runs its commands.
         used = {it for it in used if not it.endswith(".md") or it.startswith(PAGES)}
         sources = (it for it in self.paths if self.folder_of(it) in folders)
-        used.update(it for it in sources if campaign.runs_crate_tests or not TEST_FILE.search(it))
+        if not campaign.runs_crate_tests:
+            sources = (it for it in sources if not TEST_FILE.search(it))
+            # A crate's `fuzzing.rs` has the entry points of fuzz targets, which no server calls.
+            sources = (it for it in sources if corpora or not it.endswith("/fuzzing.rs"))
+        used.update(sources)
         return self.with_imports(used)
 
     def folder_of(self, path: str) -> str | None:

@@ -70,6 +70,8 @@ def test_every_prefix_names_a_file(copy):
         ("docs/testing.md", set()),
         ("tests/release/results.json", set()),
         ("src/server/vault/tests/tokens.rs", {"newest"}),
+        ("src/builtin/auth/fuzzing.rs", {"fuzz-server", "newest"}),
+        ("fuzz/corpus/json/deep", {"fuzz-server"}),
         ("src/server/vault/tokens/mod.rs", ALL - WITHOUT_SERVER),
         ("src/http/router.rs", ALL - WITHOUT_SERVER),
         ("src/storage/wal/mod.rs", ALL - {"model"}),
