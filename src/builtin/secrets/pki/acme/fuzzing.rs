@@ -9,6 +9,7 @@ use super::order::{Identifier, OrderRequest};
 use super::probe::{Method, Probe};
 use super::revoke::RevokeRequest;
 use super::{renewal, to_base64url};
+use crate::crypto::Hash;
 
 /// A request's body, and also its header, payload and signature on one line each, not yet encoded.
 /// No input has a valid signature, and an accepted name is plain enough for a certificate and a URL.
@@ -32,14 +33,28 @@ pub fn acme(bytes: &[u8]) {
             .to_string()
             .as_bytes(),
     );
+    check_proof(bytes);
+    let _ = renewal::parse_id(&String::from_utf8_lossy(header));
+}
+
+/// The fuzzer can learn the expected digest from the comparison, so an input may be a valid proof.
+/// It must then contain the host's name, and the digest in a critical extension.
+fn check_proof(der: &[u8]) {
+    const CRITICAL_DIGEST: [u8; 7] = [0x01, 0x01, 0xff, 0x04, 0x22, 0x04, 0x20];
+    const DNS_NAME: &[u8] = b"\x82\x09a.example";
     let probe = Probe {
         method: Method::TlsAlpn,
         host: "a.example".to_owned(),
         token: "token".to_owned(),
         thumbprint: "thumbprint".to_owned(),
     };
-    assert!(!probe.is_proved_by(bytes));
-    let _ = renewal::parse_id(&String::from_utf8_lossy(header));
+    if probe.is_proved_by(der) {
+        let digest = Hash::Sha256.digest(b"token.thumbprint");
+        let proof = [&CRITICAL_DIGEST[..], &digest].concat();
+        assert!(der.windows(proof.len()).any(|it| it == proof));
+        let mut names = der.windows(DNS_NAME.len());
+        assert!(names.any(|it| it.eq_ignore_ascii_case(DNS_NAME)));
+    }
 }
 
 fn check_signed(jws: &Jws) {
